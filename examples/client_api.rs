@@ -9,6 +9,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
+use metcd::client::Trust;
 use metcd::client::watch::{Event, EventKind, Message, Watch, WatchOptions};
 use metcd::client::{
     ByteStream, Changes, Client, ClientError, Condition, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT, Deleted, GetOptions, HistoryOptions, KeyValue,
@@ -19,7 +20,6 @@ use metcd::client::{
     Compare, CompareOp, Health, KeptLease, Key, Keys, LocalCopy, Lock, LockError, Membership, Observer, Op, Status, TrustError, Txn,
     TxnResponse,
 };
-use metcd::tls::Trust;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -18,7 +18,7 @@ const FILES: [&str; 6] = [
 fn main() -> Result<(), Box<dyn Error>> {
     // Read at run time, because checkouts that share a target directory also share this program.
     let folder = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").ok_or("CARGO_MANIFEST_DIR is not set: use `cargo run`")?);
-    let target = folder.join("../src/etcd_proto");
+    let target = folder.join("../src/storage/etcd_proto");
     let made = tempfile::tempdir()?;
     let descriptors = protox::Compiler::new([&folder])?
         .include_imports(true)

@@ -7,5 +7,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    metcd::cli::main(std::env::args_os())
+    metcd::main(std::env::args_os())
 }

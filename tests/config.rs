@@ -4,8 +4,9 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use metcd::config::{self, Config, ConfigError, DEFAULTS, Flag, FlagValue, Loaded, LogPeriod, Sources, WalEngine};
-use metcd::datadir::DataDir;
+use metcd_server::config::{self, Config, ConfigError, DEFAULTS, Flag, FlagValue, Loaded, LogPeriod, Sources};
+use metcd_server::datadir::DataDir;
+use metcd_storage::wal::WalEngine;
 
 /// Loads `text` as a file named `node.toml`, under the given environment and `section.key=value` settings.
 fn load(text: &str, env: &[(&str, &str)], sets: &[&str]) -> Result<Loaded, ConfigError> {
@@ -312,7 +313,7 @@ fn a_tilde_is_the_home_directory_in_every_layer() {
     let config = load("", &[], &["node.data_dir=~"]).expect("load").config;
     assert_eq!(config.node.data_dir, home);
     let backup = load("[backup]\nurl = \"~/backup\"\n", &[], &[]).expect("load").config.backup;
-    let location = metcd::config::BackupLocation::Directory(home.join("backup"));
+    let location = metcd_server::config::BackupLocation::Directory(home.join("backup"));
     assert_eq!(backup.url.map(|url| url.location), Some(location));
     // Check every key that holds a path.
     for (path, _) in OTHER.iter().filter(|(_, value)| *value == PATH) {
@@ -407,7 +408,7 @@ fn file_paths_are_relative_to_the_configuration_file() {
         env: vec![("METCD__TLS__PEER__SECRET_FILE".into(), "s".into())],
         ..Sources::default()
     };
-    let config = metcd::config::load(&sources).expect("load").config;
+    let config = metcd_server::config::load(&sources).expect("load").config;
     assert_eq!(config.tls_client.cert, Some(directory.path().join("cert.pem")));
     assert_eq!(config.tls_client.key.as_deref(), Some(Path::new("/k")));
     assert_eq!(config.tls_peer.secret_file.as_deref(), Some(Path::new("s")));

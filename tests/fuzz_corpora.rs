@@ -10,16 +10,16 @@ use std::process::Command as Program;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metcd::snapshot::SnapshotWriter;
-use metcd::snapshot::etcd::bbolt;
-use metcd::state::State;
-use metcd::state::command::{
+use metcd_core::kv_store::MemoryStore;
+use metcd_core::state::State;
+use metcd_core::state::command::{
     Body, Command, Compare, Delete, DeleteRange, EntryPayload, FEATURE_LEVEL, Idempotency, KeySpan, LeaseGrant, LeaseRevoke, MemberRecord,
     MembershipChange, Put, RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
 };
-use metcd::state::compression::compress;
-use metcd::storage::store::MemoryStore;
-use metcd::testing::random::Random;
+use metcd_core::state::compression::compress;
+use metcd_core::testing::random::Random;
+use metcd_storage::snapshot::SnapshotWriter;
+use metcd_storage::snapshot::etcd::bbolt;
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, Message, MessageType};
@@ -30,7 +30,7 @@ fn corpus(target: &str) -> PathBuf {
 
 #[test]
 fn corpus_inputs_cause_no_panic() {
-    for (target, _) in metcd::testing::fuzzing::TARGETS {
+    for (target, _) in metcd::fuzzing::TARGETS {
         let files = fs::read_dir(corpus(target)).unwrap_or_else(|e| panic!("fuzz/corpus/{target}: {e}"));
         let mut inputs = 0;
         for file in files {
@@ -38,7 +38,7 @@ fn corpus_inputs_cause_no_panic() {
             let data = fs::read(&path).unwrap();
             // Identifies the file after a panic.
             println!("{}", path.display());
-            assert!(metcd::testing::fuzzing::run(target, &data));
+            assert!(metcd::fuzzing::run(target, &data));
             inputs += 1;
         }
         assert!(inputs > 0, "fuzz/corpus/{target} is empty");
@@ -67,7 +67,7 @@ fn random_transaction(random: &mut Random, names: [&str; 4], comparison: &str, o
 /// A fuzzer rarely finds nested transactions. `METCD_TRANSACTIONS` sets the number of seeds.
 #[test]
 fn generated_and_mutated_transactions_are_parsed_consistently() {
-    let descriptors = prost_reflect::DescriptorPool::decode(&include_bytes!("../src/etcd_proto/descriptors.bin")[..]).unwrap();
+    let descriptors = prost_reflect::DescriptorPool::decode(&include_bytes!("../src/storage/etcd_proto/descriptors.bin")[..]).unwrap();
     let methods = Vec::from_iter(descriptors.services().flat_map(|service| service.methods().collect::<Vec<_>>()));
     let position = methods.iter().position(|method| method.name() == "Txn").unwrap();
     for seed in 0..std::env::var("METCD_TRANSACTIONS").map_or(200, |count| count.parse().unwrap()) {
@@ -95,7 +95,7 @@ fn generated_and_mutated_transactions_are_parsed_consistently() {
             message.unwrap().encode_to_vec(),
         ] {
             for _ in 0..4 {
-                assert!(metcd::testing::fuzzing::run("json_bodies", &input));
+                assert!(metcd::fuzzing::run("json_bodies", &input));
                 input.push(0);
                 let (from, to) = (random.index(input.len()), random.index(input.len()));
                 input[to] = input[from];
@@ -172,7 +172,7 @@ fn mutated_inputs_cause_no_panic() {
         .ok()
         .and_then(|text| text.parse().ok())
         .unwrap_or(MUTATIONS);
-    for (target, run) in metcd::testing::fuzzing::TARGETS {
+    for (target, run) in metcd::fuzzing::TARGETS {
         let mut paths: Vec<PathBuf> = fs::read_dir(corpus(target)).unwrap().map(|file| file.unwrap().path()).collect();
         paths.sort();
         let inputs: Vec<Vec<u8>> = paths.iter().map(|path| fs::read(path).unwrap()).collect();
@@ -190,7 +190,7 @@ fn mutated_inputs_cause_no_panic() {
 
 #[test]
 fn archived_fuzzer_inputs_cause_no_panic() {
-    for (target, run) in metcd::testing::fuzzing::TARGETS {
+    for (target, run) in metcd::fuzzing::TARGETS {
         let packed = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("fuzz/found")
             .join(format!("{target}.tar.gz"));
@@ -217,7 +217,7 @@ fn every_target_has_a_fuzzer_binary() {
         .map(|file| file.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned())
         .collect();
     names.sort();
-    let mut known: Vec<&str> = metcd::testing::fuzzing::TARGETS.iter().map(|(name, _)| *name).collect();
+    let mut known: Vec<&str> = metcd::fuzzing::TARGETS.iter().map(|(name, _)| *name).collect();
     known.sort_unstable();
     assert_eq!(names, known);
 }
@@ -403,8 +403,8 @@ fn bodies() -> Vec<Body> {
             ..DeleteRange::default()
         }),
         Body::LeaseRevoke(LeaseRevoke { id: 9 }),
-        Body::Compact(metcd::state::command::Compact { revision: 3 }),
-        Body::RevisionJump(metcd::state::command::RevisionJump { revision: 3_000 }),
+        Body::Compact(metcd_core::state::command::Compact { revision: 3 }),
+        Body::RevisionJump(metcd_core::state::command::RevisionJump { revision: 3_000 }),
         Body::Put(Put {
             key: "a".into(),
             keep_value: true,
@@ -648,5 +648,5 @@ fn texts() {
             write(target, name, text.as_bytes());
         }
     }
-    write("config_file", "defaults", metcd::config::DEFAULTS.as_bytes());
+    write("config_file", "defaults", metcd_server::config::DEFAULTS.as_bytes());
 }

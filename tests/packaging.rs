@@ -467,9 +467,8 @@ fn cargo_finds_one_program_to_install_in_the_repository() {
     assert!(reported.contains("Installing metcd v"), "{reported}");
 }
 
-/// `cargo package` must contain all files that the sources include.
 #[test]
-fn the_crate_has_every_file_that_its_sources_include() {
+fn the_context_of_the_image_has_every_file_that_the_sources_include() {
     fn included(directory: &Path, found: &mut Vec<PathBuf>) {
         for entry in std::fs::read_dir(directory).expect("a directory") {
             let path = entry.expect("an entry").path();
@@ -493,16 +492,15 @@ fn the_crate_has_every_file_that_its_sources_include() {
     let mut needed = Vec::new();
     included(&root().join("src"), &mut needed);
     assert!(needed.len() > 1, "{needed:?}");
-    let output = Command::new(env!("CARGO"))
-        .args(["package", "--package", "metcd", "--list", "--allow-dirty", "--offline"])
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
-    let list = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let packaged: Vec<PathBuf> = list.lines().map(|name| root().join(name)).collect();
-    for file in &needed {
-        assert!(packaged.contains(file), "{} is not in the crate", file.display());
+    let ignored = read(".dockerignore");
+    let sent = Vec::from_iter(ignored.lines().filter_map(|line| Some(root().join(line.strip_prefix('!')?))));
+    // Only unit tests include pages of the manual.
+    for file in needed.iter().filter(|file| !file.starts_with(root().join("docs"))) {
+        assert!(
+            sent.iter().any(|sent| file.starts_with(sent)),
+            "{} is in .dockerignore",
+            file.display()
+        );
     }
 }
 

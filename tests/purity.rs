@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 
 /// Files and directories under `src/` that are pure.
 const PURE: &[&str] = &[
-    "replication/consensus",
-    "state",
-    "resources",
-    "api/operations/readiness.rs",
-    "storage/store/memory",
-    "replication/replica",
-    "replication/transport/sender",
-    "recovery/log.rs",
-    "server/first_start/decision.rs",
-    "server/first_start/decision/etcd.rs",
-    "server/first_start/agreement.rs",
-    "server/cluster_check/claims.rs",
-    "server/cluster_check/rules.rs",
+    "core/consensus",
+    "core/state",
+    "core/resources",
+    "server/api/operations/readiness.rs",
+    "core/kv_store/memory",
+    "core/replica",
+    "core/sender",
+    "storage/replay/log.rs",
+    "server/startup/first_start/decision.rs",
+    "server/startup/first_start/decision/etcd.rs",
+    "server/startup/first_start/agreement.rs",
+    "server/startup/cluster_check/claims.rs",
+    "server/startup/cluster_check/rules.rs",
 ];
 
 /// Names that are forbidden in pure modules, with the reason.
@@ -66,20 +66,20 @@ const WALL_CLOCKS: &[&str] = &[
 /// Files that are allowed to read the wall clock, with the purpose.
 const WALL_CLOCK_USERS: &[(&str, &str)] = &[
     ("cli/backup/online/moment.rs", "`--at 10m` names a time of day"),
-    ("telemetry/files.rs", "log file names and rotation"),
+    ("server/telemetry/files.rs", "log file names and rotation"),
     (
         "../clients/rust/src/session.rs",
         "the age of an idle session, including a suspension of the machine",
     ),
-    ("listener/date.rs", "the Date header"),
+    ("server/listener/date.rs", "the Date header"),
     ("cli/keys/holder.rs", "the acquisition time of a lock, for messages"),
     (
-        "recovery/new_cluster.rs",
+        "server/recovery/new_cluster.rs",
         "the first revision of a restore, which is valid with any clock",
     ),
-    ("tls/time.rs", "certificate validity"),
+    ("server/tls/time.rs", "certificate validity"),
     (
-        "replication/raft_loop/time_of_day.rs",
+        "server/raft_loop/time_of_day.rs",
         "informational timestamps of changes, and the age of a cluster",
     ),
 ];

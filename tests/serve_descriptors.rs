@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::{Router, routing::get};
-use metcd::listener::{OpenFiles, ServeLimits, ServeStats, serve_with};
+use metcd_server::listener::{OpenFiles, ServeLimits, ServeStats, serve_with};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -1,5 +1,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    assert!(metcd::testing::fuzzing::run("json_bodies", data));
+    assert!(metcd::fuzzing::run("json_bodies", data));
 });

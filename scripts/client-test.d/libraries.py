@@ -94,7 +94,7 @@ def check_accounts(send: Library) -> None:
 
 
 def operations_with_names() -> set[tuple[str, str]]:
-    document = json.loads((ROOT / "src/api/http/openapi.json").read_text())
+    document = json.loads((ROOT / "src/server/api/http/openapi.json").read_text())
     shared = {f"#/components/parameters/{id_}": parameter for id_, parameter in document["components"]["parameters"].items()}
     return {
         (method, route)

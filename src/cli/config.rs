@@ -4,17 +4,17 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use metcd_server::config::{self, Config, Sources};
+use metcd_server::startup::files;
 
 use super::client::ClientArgs;
 use super::io::output::warn;
 use super::serve::ConfigArgs;
 use super::{CliError, print, print_error};
-use crate::config::{self, Config, Sources};
-use crate::server::files;
 
 /// `metcd config …`
 #[derive(Debug, Subcommand)]
-pub enum ConfigCommand {
+pub(crate) enum ConfigCommand {
     /// Validate a configuration file and the files it refers to, and report misspelled environment variables.
     #[command(after_help = "Example:\n  metcd config check config/node1.toml")]
     Check {
@@ -29,12 +29,12 @@ pub enum ConfigCommand {
 }
 
 /// Runs the command.
-pub fn run(command: &ConfigCommand) -> Result<(), CliError> {
+pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     match command {
         ConfigCommand::Check { file } => check(file.clone()),
         ConfigCommand::Show(args) => {
             let mut loaded = args.load()?;
-            crate::server::keep_stored_backend(&mut loaded);
+            metcd_server::startup::keep_stored_backend(&mut loaded);
             loaded.warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
             print(&config::show(&loaded))
         }

@@ -2,7 +2,7 @@
 
 /// The error of a command. Determines the exit code.
 #[derive(Debug, thiserror::Error)]
-pub enum CliError {
+pub(crate) enum CliError {
     /// The command failed: exit code 1.
     #[error("{0}")]
     Failed(String),

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use indicatif::ProgressBar;
+use metcd_client::ListOptions;
+use metcd_server::config::expand_home;
 use serde_json::json;
 
 use super::CliError;
@@ -17,15 +19,13 @@ use super::client::args::{PrefixFlag, warn_of_unmatched_wildcard};
 use super::io::atomic_file::AtomicFile;
 use super::io::output::{json_text, progress_bar};
 use super::io::process::unless_interrupted;
-use crate::client::ListOptions;
-use crate::config::expand_home;
 
 /// `metcd export`
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  metcd export > all.jsonl\n  metcd export config/ --file config.jsonl\n  metcd export --revision 12000 | gzip > then.jsonl.gz"
 )]
-pub struct ExportArgs {
+pub(crate) struct ExportArgs {
     /// Key prefix [default: all keys].
     #[arg(value_name = "PREFIX")]
     begins: Option<OsString>,

@@ -28,7 +28,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use serde_json::json;
 
-pub use self::error::CliError;
+pub(crate) use self::error::CliError;
 use self::io::output::{Format, one_line, print, print_bytes, print_error};
 
 /// A replicated key-value server with etcd's guarantees and an HTTP API.
@@ -168,7 +168,7 @@ fn run(cli: &Cli) -> Result<(), CliError> {
             .check_elsewhere(matches!(cli.command, Command::Version), misleading_flags(cli))?;
     }
     if matches!(cli.command, Command::Client(_) | Command::Recover(_)) {
-        crate::telemetry::print_progress_with(io::output::warn);
+        metcd_storage::progress::print_progress_with(io::output::warn);
     }
     match &cli.command {
         Command::Serve(args) => serve::run(args),
@@ -203,7 +203,7 @@ fn inspect_wal(command: &WalCommand) -> Result<(), CliError> {
     let mut stdout = std::io::stdout().lock();
     let (WalCommand::Dump { dir } | WalCommand::Verify { dir }) = command;
     // Accept the data directory as well.
-    let inside = crate::datadir::names::locate(&crate::config::own_directory(dir, false), "wal");
+    let inside = metcd_server::datadir::names::locate(&metcd_server::config::own_directory(dir, false), "wal");
     let dir = if inside.is_dir() { &inside } else { dir };
     let looked = match command {
         WalCommand::Dump { .. } => wal::dump(dir, &mut stdout),

@@ -7,19 +7,20 @@ use std::process::Command;
 
 use clap::Args;
 use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
+use metcd_client::socket_url::SocketUrl;
+use metcd_server::config::generated::GeneratedDir;
+use metcd_server::config::{self, Config, ConfigError, Flag, FlagValue, Loaded, Sources};
+use metcd_server::datadir::{DataDir, file_system, nearby};
+use metcd_server::startup::{self, ServerError, StoreSetting, descriptors};
+use metcd_server::telemetry::{self, LogHandle};
+use metcd_storage::linux;
+use metcd_storage::store::StoreBackend;
+use metcd_storage::wal::WalEngine;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-
-use super::io::signals::{has_terminal, is_ignored};
-use crate::storage::linux;
 
 use super::CliError;
 use super::client::local::{DEFAULT_FILE_VARIABLE, is_image};
-use crate::config::generated::GeneratedDir;
-use crate::config::{self, Config, ConfigError, Flag, FlagValue, Loaded, Sources, StoreBackend, WalEngine};
-use crate::datadir::{DataDir, file_system, nearby};
-use crate::server::{self, ServerError, StoreSetting, descriptors};
-use crate::socket_url::SocketUrl;
-use crate::telemetry::{self, LogHandle};
+use super::io::signals::{has_terminal, is_ignored};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -56,14 +57,14 @@ Run the witness on a third machine. The command equals `metcd serve --set node.w
 /// Flags of `metcd serve`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct ServeArgs {
+pub(crate) struct ServeArgs {
     #[command(flatten)]
     config: ConfigArgs,
 }
 
 /// Flags that set configuration keys. The values are strings, which the configuration loader validates.
 #[derive(Debug, Default, Args)]
-pub struct ConfigArgs {
+pub(crate) struct ConfigArgs {
     /// Read settings from a TOML file.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -126,7 +127,7 @@ impl ConfigArgs {
     ///
     /// # Errors
     /// A usage error if only flags are malformed, otherwise a failure.
-    pub fn load(&self) -> Result<Loaded, CliError> {
+    pub(crate) fn load(&self) -> Result<Loaded, CliError> {
         self.load_for(config::DATA_AND_ACCESS)
     }
 
@@ -240,13 +241,13 @@ fn parse_set(set: &str) -> Result<Flag, CliError> {
 }
 
 /// Runs a member until it receives a shutdown signal or fails.
-pub fn run(args: &ServeArgs) -> Result<(), CliError> {
+pub(crate) fn run(args: &ServeArgs) -> Result<(), CliError> {
     // Configuration errors exit with code 2, which supervisors do not retry.
     run_with(args.config.load().map_err(CliError::usage)?, &[])
 }
 
 /// Like [`run`], for a witness.
-pub fn run_witness(args: &ConfigArgs) -> Result<(), CliError> {
+pub(crate) fn run_witness(args: &ConfigArgs) -> Result<(), CliError> {
     let witness = flag("metcd witness", "node.witness", FlagValue::Text("true".to_owned()));
     let loaded = args.load_with(Some(witness), config::DATA_AND_ACCESS);
     run_with(loaded.map_err(CliError::usage)?, &[])
@@ -257,7 +258,7 @@ pub(super) fn run_with(mut loaded: Loaded, notes: &[String]) -> Result<(), CliEr
     // Huge pages would give an idle member nine times the memory, without a gain in speed.
     linux::decline_huge_pages();
     record_generated(&mut loaded);
-    let kept_store = server::keep_stored_backend(&mut loaded);
+    let kept_store = startup::keep_stored_backend(&mut loaded);
     let Loaded { config, mut warnings, .. } = loaded;
     let name = config.name().unwrap_or_else(|| "joining".to_owned());
     let has_log_file = !telemetry::writes_to_stderr(&config.log);
@@ -329,7 +330,7 @@ fn run_to_the_end(config: Config, log: LogHandle) -> Result<(), CliError> {
 
 async fn serve(config: Config, log: LogHandle) -> Result<(), CliError> {
     let stop = stop_signal().map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))?;
-    match server::run_with(config, StoreSetting::Explicit, log, stop).await {
+    match startup::run(config, StoreSetting::Explicit, log, stop).await {
         Ok(()) => Ok(()),
         Err(error @ (ServerError::StartAgain | ServerError::ConvertAgain)) => {
             if matches!(error, ServerError::StartAgain) {
@@ -359,7 +360,7 @@ async fn reload_on(mut signal: Signal) {
     while signal.recv().await.is_some() {
         telemetry::reopen_files();
         tracing::info!("received SIGHUP; reopening log files and reloading certificates and peer secrets");
-        server::reload::request();
+        startup::reload::request();
     }
 }
 

@@ -7,15 +7,14 @@ use std::{
     path::Path,
 };
 
+use metcd_core::wal::{Wal, WalError};
+use metcd_storage::wal::inspect::{Facts, inspect};
 use raft::eraftpb::{Entry, EntryType};
 
-use crate::storage::wal::inspect::{Facts, inspect};
-use crate::storage::wal::{Wal, WalError};
-
 /// The log is valid.
-pub const EXIT_VALID: u8 = 0;
+pub(crate) const EXIT_VALID: u8 = 0;
 /// The log is corrupted or has lost entries.
-pub const EXIT_CORRUPTED: u8 = 1;
+pub(crate) const EXIT_CORRUPTED: u8 = 1;
 /// Batch size for reading entries.
 const READ_BYTES: u64 = 1024 * 1024;
 
@@ -23,7 +22,7 @@ const READ_BYTES: u64 = 1024 * 1024;
 ///
 /// # Errors
 /// See [`InspectError`]. Corruption is reported by the exit code.
-pub fn dump(dir: &Path, out: &mut dyn Write) -> Result<u8, InspectError> {
+pub(crate) fn dump(dir: &Path, out: &mut dyn Write) -> Result<u8, InspectError> {
     report(dir, out, true)
 }
 
@@ -31,13 +30,13 @@ pub fn dump(dir: &Path, out: &mut dyn Write) -> Result<u8, InspectError> {
 ///
 /// # Errors
 /// See [`InspectError`]. Corruption is reported by the exit code.
-pub fn verify(dir: &Path, out: &mut dyn Write) -> Result<u8, InspectError> {
+pub(crate) fn verify(dir: &Path, out: &mut dyn Write) -> Result<u8, InspectError> {
     report(dir, out, false)
 }
 
 /// The log could not be inspected.
 #[derive(Debug, thiserror::Error)]
-pub enum InspectError {
+pub(crate) enum InspectError {
     /// The directory contains no log, or a running member uses it.
     #[error(transparent)]
     Log(#[from] WalError),
@@ -129,13 +128,11 @@ fn type_name(entry: &Entry) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, path::PathBuf};
-
-    use raft::eraftpb::HardState;
-
     use super::*;
-    use crate::config::WalEngine;
-    use crate::storage::wal::{self, WalBatch};
+    use metcd_core::wal::WalBatch;
+    use metcd_storage::wal::{self, WalEngine};
+    use raft::eraftpb::HardState;
+    use std::{collections::BTreeMap, path::PathBuf};
 
     /// The engines of this build, with their files in the log directory.
     const ENGINES: &[(WalEngine, &[&str])] = &[

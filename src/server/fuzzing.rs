@@ -1,51 +1,39 @@
-//! Fuzz targets for all decoders of external input, used by `fuzz/` and `tests/fuzz_corpora.rs`. Not part of the public API. Release builds
-//! include this module only with the feature `fuzzing`.
+//! Fuzz targets for all decoders of external input, used by `fuzz/` and `tests/fuzz_corpora.rs`. Release builds include this module
+//! only with the feature `fuzzing`.
 //!
 //! A target must not panic on any input. Where possible, targets also assert that decoded values round-trip. Input protected by a checksum
 //! is tried both unchanged and with a valid checksum, because a fuzzer cannot guess it.
 
 use std::fmt::Debug;
 
+use metcd_core::replica::admission::MemberTable;
+use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
 use serde::{Serialize, de::DeserializeOwned};
-
-use crate::replication::replica::admission::MemberTable;
-use crate::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
 
 /// Name and function of a target. The name is also its directory under `fuzz/corpus/`.
 pub type Target = (&'static str, fn(&[u8]));
 
 pub const TARGETS: &[Target] = &[
     ("peer_messages", peer_messages),
-    ("wal_records", crate::storage::wal::fuzzing::wal_records),
+    ("wal_records", metcd_storage::wal::fuzzing::wal_records),
     ("snapshot_stream", snapshot_stream),
-    ("commands", crate::state::fuzzing::commands),
+    ("commands", metcd_core::state::fuzzing::commands),
     ("urls", crate::api::http::fuzzing::urls),
     ("json_bodies", json_bodies),
     ("headers", headers),
-    ("config_file", config_file),
+    ("config_file", crate::config::fuzzing::config_file),
 ];
-
-/// Runs the named target. Returns `false` for an unknown name.
-pub fn run(name: &str, data: &[u8]) -> bool {
-    match TARGETS.iter().find(|(known, _)| *known == name) {
-        Some((_, target)) => {
-            target(data);
-            true
-        }
-        None => false,
-    }
-}
 
 /// Decodes and validates the body of a `POST /raft`, then steps a member with its messages.
 fn peer_messages(data: &[u8]) {
     let Some((&role, body)) = data.split_first() else { return };
-    crate::replication::consensus::fuzzing::step_all(role, crate::replication::transport::fuzzing::received(body));
+    metcd_core::consensus::fuzzing::step_all(role, crate::transport::fuzzing::received(body));
 }
 
 /// Reads a snapshot of metcd, a snapshot or database of etcd, and the objects of a continuous backup.
 fn snapshot_stream(data: &[u8]) {
-    crate::snapshot::fuzzing::snapshot_stream(data);
-    crate::snapshot::etcd::fuzzing::etcd_file(data);
+    metcd_storage::snapshot::fuzzing::snapshot_stream(data);
+    metcd_storage::snapshot::etcd::fuzzing::etcd_file(data);
     crate::backup::fuzzing::objects(data);
 }
 
@@ -56,12 +44,6 @@ fn json_bodies(data: &[u8]) {
     read_again::<LeaderRequest>(data);
     read_again::<Result<LeaderReply, LeaderError>>(data);
     read_again::<MemberTable>(data);
-}
-
-/// Parses the input as metcd's configuration, and as etcd's flags or configuration file.
-fn config_file(data: &[u8]) {
-    crate::config::fuzzing::config_file(data);
-    crate::cli::etcd::fuzz(&String::from_utf8_lossy(data));
 }
 
 /// Checks that a peer message round-trips.
@@ -77,7 +59,7 @@ fn headers(data: &[u8]) {
     crate::listener::fuzzing::http2(data);
     let headers = header_map(data);
     crate::api::http::fuzzing::headers(&headers);
-    crate::replication::transport::fuzzing::headers(&headers);
+    crate::transport::fuzzing::headers(&headers);
 }
 
 fn header_map(data: &[u8]) -> http::HeaderMap {

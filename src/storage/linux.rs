@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// Whether `fsync` also flushes the cache of the disk. macOS needs `F_FULLFSYNC`, which Rust's `sync_data` and `sync_all` use.
-pub(crate) const IS_FSYNC_DURABLE: bool = cfg!(target_os = "linux");
+pub const IS_FSYNC_DURABLE: bool = cfg!(target_os = "linux");
 
 /// Compiles only the branch for the target.
 macro_rules! if_linux {
@@ -26,7 +26,7 @@ macro_rules! if_linux {
 }
 
 /// Declines transparent huge pages for this process and its children. Does nothing on macOS.
-pub(crate) fn decline_huge_pages() {
+pub fn decline_huge_pages() {
     // A system call filter can reject this, which only costs memory.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -62,7 +62,7 @@ pub(crate) fn punch_hole(file: &File, offset: u64, bytes: u64) -> io::Result<()>
 }
 
 /// Allocates disk space for a part of a file, which keeps its size. Fails on macOS.
-pub(crate) fn allocate_without_growth(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
+pub fn allocate_without_growth(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
     if_linux!({
         use rustix::fs::{FallocateFlags, fallocate};
         Ok(fallocate(file, FallocateFlags::KEEP_SIZE, offset, bytes)?)
@@ -104,7 +104,7 @@ pub(crate) fn has_blocks_of_root(file: &File) -> bool {
 }
 
 /// Returns whether `path` is a mount point. The result is unknown on macOS and before Linux 5.8.
-pub(crate) fn is_mount_root(path: &Path) -> Option<bool> {
+pub fn is_mount_root(path: &Path) -> Option<bool> {
     if_linux!({
         use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
         let status = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::TYPE).ok()?;
@@ -116,13 +116,13 @@ pub(crate) fn is_mount_root(path: &Path) -> Option<bool> {
 }
 
 /// Sets `TCP_USER_TIMEOUT` if possible. macOS keeps its default.
-pub(crate) fn set_user_timeout(stream: &TcpStream, timeout: Duration) {
+pub fn set_user_timeout(stream: &TcpStream, timeout: Duration) {
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(stream).set_tcp_user_timeout(Some(timeout));
 }
 
 /// Returns the address of a socket without a file. Fails on macOS.
-pub(crate) fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
+pub fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
     if_linux!({
         use std::os::linux::net::SocketAddrExt as _;
         SocketAddr::from_abstract_name(name)
@@ -132,13 +132,13 @@ pub(crate) fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
 }
 
 /// Raises the nice value of the calling thread if possible. Does nothing on macOS, where that would slow the whole process.
-pub(crate) fn lower_thread_priority(nice: i32) {
+pub fn lower_thread_priority(nice: i32) {
     #[cfg(target_os = "linux")]
     let _ = rustix::process::nice(nice);
 }
 
 /// Makes this process the parent of its orphaned descendants if possible. Does nothing on macOS.
-pub(crate) fn become_subreaper() {
+pub fn become_subreaper() {
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
 }

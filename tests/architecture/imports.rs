@@ -1,4 +1,4 @@
-//! Reads the modules of a crate from its source, and resolves each path to the file that defines the item. Test code is omitted.
+//! Reads the modules of the workspace from its source, and resolves each path to the file that defines the item. Test code is omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -125,7 +125,10 @@ pub struct Module {
     items: BTreeSet<String>,
 }
 
-/// The modules of a crate by their path. The path of the root is empty.
+/// The crates below the root. Each is a directory of the source, and counts as a module.
+pub const CRATES: [&str; 3] = ["core", "storage", "server"];
+
+/// The modules by their path. The path of the root is empty.
 pub struct Crate(pub BTreeMap<Segments, Module>);
 
 /// The definition to which a path leads.
@@ -139,6 +142,9 @@ impl Crate {
     pub fn read(source: &Path) -> Crate {
         let mut this = Crate(BTreeMap::new());
         this.read_file(source, Vec::new(), "lib.rs");
+        for name in CRATES.into_iter().filter(|name| source.join(name).exists()) {
+            this.read_file(source, vec![name.to_owned()], &format!("{name}/lib.rs"));
+        }
         this
     }
 
@@ -237,12 +243,13 @@ impl Crate {
         })
     }
 
-    /// Returns `None` for a path into another crate.
+    /// Returns `None` for a path into a library.
     fn resolve(&self, from: &Segments, path: &[String], globs: u32) -> Option<Target> {
         let mut module = from.clone();
         for (at, segment) in path.iter().enumerate() {
             match segment.as_str() {
-                "crate" => module.clear(),
+                "crate" => module.truncate(usize::from(from.first().is_some_and(|first| CRATES.contains(&first.as_str())))),
+                "metcd_core" | "metcd_storage" | "metcd_server" => module = vec![segment["metcd_".len()..].to_owned()],
                 "super" => drop(module.pop()),
                 "self" => {}
                 name => match self.find(&module, name, at + 1 < path.len(), globs) {
@@ -270,17 +277,5 @@ impl Crate {
                 .extend(files.filter(|file| *file != module.file));
         }
         found
-    }
-
-    /// Returns the names that a module takes from the crate root.
-    pub fn root_names<'a>(&'a self, from: &'a Segments) -> impl Iterator<Item = &'a str> {
-        let module = &self.0[from];
-        module.paths.iter().chain(&module.exports).filter_map(|path| {
-            let parents = path.iter().take_while(|segment| *segment == "super").count();
-            let at = if path[0] == "crate" { 1 } else { parents };
-            path.get(at)
-                .filter(|_| path[0] == "crate" || parents == from.len())
-                .map(String::as_str)
-        })
     }
 }

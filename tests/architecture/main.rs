@@ -1,7 +1,6 @@
 //! Structural checks: the documents name existing code, each safety rule has a test, modules are layered, required build settings are
 //! present, and a release build cannot contain mutants.
 
-#[path = "common/imports.rs"]
 mod imports;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-use imports::{Crate, tokens};
+use imports::{CRATES, Crate, tokens};
 
 static METCD: LazyLock<Crate> = LazyLock::new(|| Crate::read(&source()));
 
@@ -42,7 +41,9 @@ fn all_sources() -> String {
 
 #[test]
 fn each_safety_rule_has_a_test() {
-    let (_, rules) = include_str!("../ARCHITECTURE.md").split_once("## Safety rules").expect("the rules");
+    let (_, rules) = include_str!("../../ARCHITECTURE.md")
+        .split_once("## Safety rules")
+        .expect("the rules");
     let numbers: Vec<u32> = rules.lines().filter_map(|line| line.split_once(". ")?.0.parse().ok()).collect();
     assert_eq!(numbers, (1..=31).collect::<Vec<_>>());
     let text = all_sources();
@@ -54,7 +55,7 @@ fn each_safety_rule_has_a_test() {
 /// `scripts/test.d/run` selects tests by the first word of the reason, so a test with another word would never run.
 #[test]
 fn each_ignored_test_has_a_tier_or_a_documented_command() {
-    let manual = include_str!("README.md");
+    let manual = include_str!("../README.md");
     let code = all_sources();
     let marks = Vec::from_iter(
         code.split(concat!("#[", "ignore"))
@@ -73,7 +74,7 @@ fn each_ignored_test_has_a_tier_or_a_documented_command() {
 
 #[test]
 fn documents_name_existing_files() {
-    for page in ["../ARCHITECTURE.md", "../CONTRIBUTING.md", "lib.rs", "resources/mod.rs"] {
+    for page in ["../ARCHITECTURE.md", "../CONTRIBUTING.md", "core/resources/mod.rs"] {
         let text = std::fs::read_to_string(source().join(page)).unwrap();
         let spans = text.split("```").step_by(2).flat_map(|prose| prose.split('`').skip(1).step_by(2));
         let paths: Vec<&str> = spans
@@ -82,7 +83,7 @@ fn documents_name_existing_files() {
         assert!(!paths.is_empty(), "{page}");
         for path in paths {
             assert!(
-                source().join(path).exists() || source().join("..").join(path).exists(),
+                ["", "..", "core"].iter().any(|base| source().join(base).join(path).exists()),
                 "{page}: {path}"
             );
         }
@@ -93,7 +94,7 @@ fn documents_name_existing_files() {
 #[test]
 fn introductions_name_existing_tests() {
     let code = all_sources();
-    for file in ["resources/mod.rs", "replication/mod.rs"] {
+    for file in ["core/resources/mod.rs", "core/consensus/departures.md"] {
         let text = std::fs::read_to_string(source().join(file)).unwrap();
         let is_test = |span: &&str| span.matches('_').count() >= 2 && span.chars().all(|c| c == '_' || c.is_ascii_alphanumeric());
         let tests = Vec::from_iter(text.split('`').filter(is_test));
@@ -105,51 +106,80 @@ fn introductions_name_existing_tests() {
 }
 
 #[test]
-fn the_tree_shows_all_entries() {
-    let entries = std::fs::read_dir(source()).unwrap();
-    let entries: BTreeSet<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-    let lines = include_str!("../ARCHITECTURE.md").lines();
-    let shown = lines.filter_map(|line| Some(line.strip_prefix("├─ ").or(line.strip_prefix("└─ "))?.split_once('/')?.0));
-    assert_eq!(entries, shown.chain(["lib.rs", "main.rs"]).map(str::to_owned).collect());
+fn the_tree_shows_all_directories() {
+    let directories = |parent: &str| {
+        let entries = std::fs::read_dir(source().join(parent)).unwrap().map(|entry| entry.unwrap());
+        Vec::from_iter(
+            entries
+                .filter(|entry| entry.path().is_dir())
+                .map(|entry| entry.file_name().into_string().unwrap()),
+        )
+    };
+    let lines = include_str!("../../ARCHITECTURE.md").lines();
+    let mut shown = Vec::from_iter(lines.filter_map(|line| Some(line.split_once("─ ")?.1.split_once("/ ")?.0)));
+    let mut expected = Vec::from_iter(CRATES.into_iter().chain([""]).flat_map(directories));
+    shown.sort_unstable();
+    expected.sort_unstable();
+    assert_eq!(shown, expected);
+}
+
+/// Cargo does not search for suites, because some belong to lower crates.
+#[test]
+fn each_suite_belongs_to_a_crate() {
+    let manifests = CRATES.into_iter().chain([".."]).map(|name| source().join(name).join("Cargo.toml"));
+    let manifests = String::from_iter(manifests.map(|path| std::fs::read_to_string(path).unwrap()));
+    for entry in std::fs::read_dir(source().join("../tests")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        let file = if name.ends_with(".rs") { name } else { format!("{name}/main.rs") };
+        let is_suite = source().join("../tests").join(&file).exists();
+        assert!(
+            !is_suite || manifests.contains(&format!("tests/{file}\"")),
+            "add {file} to a Cargo.toml"
+        );
+    }
 }
 
 /// The modules of `src`, lowest layer first. A module can import only earlier modules, so there are no cycles and each module can be read
 /// without its users. The client crate is below all of them.
 const MODULES: &[&str] = &[
-    "testing/mutants",
-    "testing/random",
-    "resources",
-    "tls",
+    "core/testing/mutants",
+    "core/testing/random",
+    "core/resources",
+    "core/kv_store",
+    "core/wal",
+    "core/state",
+    "core/consensus",
+    "core/replica",
+    "core/sender",
+    "core/testing",
+    "storage/progress",
     "storage/linux",
     "storage/disk",
-    "config",
-    "telemetry",
     "storage/engines",
     "storage/store",
     "storage/wal",
-    "storage",
-    "state",
-    "datadir",
-    "snapshot",
-    "etcd_proto",
-    "snapshot/etcd",
-    "listener",
-    "replication/consensus",
-    "replication/replica",
-    "replication/transport",
-    "replication/raft_loop",
-    "replication",
-    "recovery",
-    "backup",
-    "api/operations",
-    "api",
-    "api/etcd",
-    "api/http",
-    "api/router",
-    "server",
+    "storage/replay",
+    "storage/snapshot",
+    "storage/etcd_proto",
+    "storage/snapshot/etcd",
+    "server/tls",
+    "server/config",
+    "server/telemetry",
+    "server/datadir",
+    "server/listener",
+    "server/transport",
+    "server/raft_loop",
+    "server/recovery",
+    "server/backup",
+    "server/api/operations",
+    "server/api",
+    "server/api/etcd",
+    "server/api/http",
+    "server/api/router",
+    "server/startup",
+    "server/fuzzing",
     "cli",
-    "testing/fuzzing",
-    "testing",
+    "fuzzing",
 ];
 
 /// Returns the innermost entry of [`MODULES`] that contains a file.
@@ -165,7 +195,7 @@ fn module_of(file: &str) -> &'static str {
 fn imports_of(directory: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
     let files = IMPORTS
         .iter()
-        .filter(move |(file, _)| file.starts_with(directory) && **file != "lib.rs");
+        .filter(move |(file, _)| file.starts_with(directory) && !file.ends_with("lib.rs"));
     assert!(files.clone().next().is_some(), "{directory} has no files");
     files.flat_map(|(file, imported)| imported.iter().map(|imported| (*file, *imported)))
 }
@@ -198,14 +228,13 @@ fn imports_resolve_through_groups_parents_and_exports() {
     assert_eq!(imports["a.rs"], ["b/c.rs", "b/d.rs"].into());
     assert_eq!(imports["b/c.rs"], ["a.rs"].into());
     assert_eq!(imports["b/d.rs"], ["b/mod.rs"].into());
-    assert!(example.root_names(&vec!["b".into(), "d".into()]).eq(["old"]));
 }
 
 #[test]
 fn modules_import_only_lower_layers() {
     let used: BTreeSet<&str> = IMPORTS
         .keys()
-        .filter(|file| **file != "lib.rs")
+        .filter(|file| !file.ends_with("lib.rs"))
         .map(|file| module_of(file))
         .collect();
     assert_eq!(used, MODULES.iter().copied().collect());
@@ -214,39 +243,13 @@ fn modules_import_only_lower_layers() {
     assert!(upward.is_empty(), "these files import a higher layer: {upward:#?}");
 }
 
-/// The names of the crate root that exist only for the users of 0.2.0.
-const RELEASED_ALIASES: &[&str] = &[
-    "consensus",
-    "disk",
-    "etcd",
-    "etcd_snapshot",
-    "front",
-    "fuzzing",
-    "http",
-    "mutants",
-    "replica",
-    "runtime",
-    "serve",
-    "store",
-    "transport",
-    "wal",
-];
-
-#[test]
-fn the_crate_does_not_use_the_paths_of_0_2_0() {
-    for (path, module) in METCD.0.iter().filter(|(path, _)| !path.is_empty()) {
-        let used: Vec<&str> = METCD.root_names(path).filter(|name| RELEASED_ALIASES.contains(name)).collect();
-        assert!(used.is_empty(), "{} uses {used:?}", module.file);
-    }
-}
-
 /// A number does not show whether its branch serves stored data or an old peer.
 #[test]
 fn decisions_on_a_feature_level_name_their_feature() {
-    let declared = tokens(include_str!("../src/state/log/level.rs"));
+    let declared = tokens(include_str!("../../src/core/state/log/level.rs"));
     let numbered = ["SECOND", "THIRD", "FOURTH", "FIFTH", "SIXTH", "SEVENTH", "EIGHTH", "NINTH"];
     let mut found = Vec::new();
-    for module in METCD.0.values().filter(|module| module.file != "state/log/level.rs") {
+    for module in METCD.0.values().filter(|module| module.file != "core/state/log/level.rs") {
         for pair in module.paths.iter().flat_map(|path| path.windows(2)) {
             if pair[0] == "level" && numbered.contains(&pair[1].as_str()) {
                 found.push((&module.file, &pair[1]));
@@ -277,7 +280,7 @@ fn decisions_on_a_feature_level_name_their_feature() {
 
 #[test]
 fn rustdoc_shows_only_the_client() {
-    let code = tokens(include_str!("../src/lib.rs")).concat();
+    let code = tokens(include_str!("../../src/lib.rs")).concat();
     let items = code.split(';').filter(|item| item.starts_with("pub") || item.contains("]pub"));
     let shown: Vec<&str> = items
         .filter(|item| !item.contains("#[doc(hidden)]") && !item.contains("pub(crate)"))
@@ -285,12 +288,12 @@ fn rustdoc_shows_only_the_client() {
     assert!(matches!(shown[..], [item] if item.ends_with("client")), "{shown:?}");
 }
 
-/// The groups of `src/state`, lowest layer first. `mod` stands for the items and re-exports of `state/mod.rs`.
+/// The groups of `src/core/state`, lowest layer first. `mod` stands for the items and re-exports of `state/mod.rs`.
 const STATE_GROUPS: &[&str] = &[
     "work", "error", "log", "auth", "tables", "mvcc", "core", "watch", "shared", "read", "apply", "snapshot", "mod", "fuzzing",
 ];
 
-/// The files of `src/state` that import a higher group.
+/// The files of `src/core/state` that import a higher group.
 const STATE_UPWARD_IMPORTS: &[(&str, &str)] = &[
     // The permission for a lease depends on its attached keys.
     ("auth/authorize.rs", "tables"),
@@ -314,12 +317,12 @@ const STATE_UPWARD_IMPORTS: &[(&str, &str)] = &[
 #[test]
 fn state_groups_import_only_lower_layers() {
     let layer = |file: &str| {
-        let group = file.split(['/', '.']).nth(1);
+        let group = file.split(['/', '.']).nth(2);
         let layer = STATE_GROUPS.iter().position(|name| Some(*name) == group);
         layer.unwrap_or_else(|| panic!("{file} is in no group"))
     };
-    let upward = imports_of("state/").filter(|(file, imported)| imported.starts_with("state/") && layer(imported) > layer(file));
-    let upward = upward.map(|(file, imported)| (&file["state/".len()..], STATE_GROUPS[layer(imported)]));
+    let upward = imports_of("core/state/").filter(|(file, imported)| imported.starts_with("core/state/") && layer(imported) > layer(file));
+    let upward = upward.map(|(file, imported)| (&file["core/state/".len()..], STATE_GROUPS[layer(imported)]));
     assert_eq!(upward.collect::<BTreeSet<_>>(), STATE_UPWARD_IMPORTS.iter().copied().collect());
 }
 
@@ -327,10 +330,18 @@ fn state_groups_import_only_lower_layers() {
 /// which exports the types that they need.
 #[test]
 fn api_layers_access_the_member_only_through_the_api() {
-    let is_layer = |file: &str| ["api/router", "api/http", "api/etcd"].contains(&module_of(file));
-    for (path, module) in METCD.0.iter().filter(|(path, module)| !path.is_empty() && is_layer(&module.file)) {
-        let is_inside = |name: &&str| ["storage", "state", "snapshot", "replication", "recovery"].contains(name);
-        assert_eq!(METCD.root_names(path).find(is_inside), None, "{}", module.file);
+    let is_layer = |file: &str| ["server/api/router", "server/api/http", "server/api/etcd"].contains(&module_of(file));
+    for module in METCD
+        .0
+        .values()
+        .filter(|module| !module.file.ends_with("lib.rs") && is_layer(&module.file))
+    {
+        let is_inside = |path: &&Vec<String>| match Vec::from_iter(path.iter().map(String::as_str))[..] {
+            ["metcd_core", "resources", ..] | ["metcd_storage", "etcd_proto", ..] => false,
+            ["metcd_core" | "metcd_storage", ..] => true,
+            ref path => path.len() > 1 && path.iter().any(|name| ["raft_loop", "transport", "recovery"].contains(name)),
+        };
+        assert_eq!(module.paths.iter().chain(&module.exports).find(is_inside), None, "{}", module.file);
         let mut paths = module.paths.iter().chain(&module.exports);
         let node = paths.find(|path| path.len() > 1 && path.iter().any(|segment| segment == "node"));
         assert_eq!(node, None, "{}", module.file);
@@ -339,7 +350,7 @@ fn api_layers_access_the_member_only_through_the_api() {
 
 #[test]
 fn http_and_etcd_do_not_import_each_other() {
-    for (layer, other) in [("api/http/", "api/etcd/"), ("api/etcd/", "api/http/")] {
+    for (layer, other) in [("server/api/http/", "server/api/etcd/"), ("server/api/etcd/", "server/api/http/")] {
         assert_eq!(imports_of(layer).find(|(_, imported)| imported.starts_with(other)), None);
     }
 }
@@ -347,7 +358,7 @@ fn http_and_etcd_do_not_import_each_other() {
 /// raft-rs and the engines panic on unrecoverable errors. Unwinding would expose partial updates to other threads (rule 5).
 #[test]
 fn release_build_aborts_on_panic() {
-    let manifest = include_str!("../Cargo.toml").parse::<toml::Table>().unwrap();
+    let manifest = include_str!("../../Cargo.toml").parse::<toml::Table>().unwrap();
     let profiles = manifest["profile"].as_table().unwrap();
     assert_eq!(profiles["release"]["panic"].as_str(), Some("abort"));
     for (name, profile) in profiles.iter().filter(|(name, _)| *name != "release") {
@@ -359,7 +370,7 @@ fn release_build_aborts_on_panic() {
     }
 }
 
-/// Compiles the standalone file `src/testing/mutants.rs` with `options`. Returns the compiler output on failure.
+/// Compiles the standalone file `src/core/testing/mutants.rs` with `options`. Returns the compiler output on failure.
 fn compile_mutants(options: &[&str]) -> Option<String> {
     let directory = tempfile::tempdir().expect("a directory");
     let output = Command::new(Path::new(env!("CARGO")).with_file_name("rustc"))
@@ -374,7 +385,7 @@ fn compile_mutants(options: &[&str]) -> Option<String> {
             "allow",
         ])
         .args(options)
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/testing/mutants.rs"))
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/core/testing/mutants.rs"))
         .arg("-o")
         .arg(directory.path().join("mutants.rmeta"))
         .output()
@@ -393,15 +404,15 @@ fn release_build_cannot_contain_mutants() {
     assert_eq!(compile_mutants(&["-O", "-C", "debug-assertions=on", "--cfg", with_bugs]), None);
 
     // The guard is part of every library build, the release profile has no debug assertions, and no other feature enables mutants.
-    assert!(include_str!("../src/lib.rs").contains("\n\n#[doc(hidden)]\n#[macro_use]\npub mod testing;\n"));
-    assert!(include_str!("../src/testing/mod.rs").contains("\n\n#[macro_use]\npub mod mutants;\n"));
-    let manifest: toml::Table = include_str!("../Cargo.toml").parse().expect("a manifest");
+    assert!(include_str!("../../src/core/lib.rs").contains("\n\n#[macro_use]\npub mod testing;\n"));
+    assert!(include_str!("../../src/core/testing/mod.rs").contains("\n\n#[macro_use]\npub mod mutants;\n"));
+    let manifest: toml::Table = include_str!("../../Cargo.toml").parse().expect("a manifest");
     assert!(manifest["profile"]["release"].get("debug-assertions").is_none());
-    for (feature, needs) in manifest["features"].as_table().expect("features") {
-        let needs = needs.as_array().expect("a list");
-        assert!(
-            needs.iter().all(|need| need.as_str() != Some("mutants")),
-            "{feature} enables mutants"
-        );
+    for name in CRATES.into_iter().chain([".."]) {
+        let text = std::fs::read_to_string(source().join(name).join("Cargo.toml")).unwrap();
+        let mut others = text
+            .lines()
+            .filter(|line| !line.starts_with('#') && !line.starts_with("mutants = "));
+        assert_eq!(others.find(|line| line.contains("mutants")), None, "{name} enables mutants");
     }
 }

@@ -247,7 +247,7 @@ fn a_backup_taken_under_load_is_the_same_content_on_three_fresh_members() {
     until("the load has begun", || revision(&old[0]) > 200);
     let file = dir.path().join("backup.snap").to_str().unwrap().to_owned();
     old[2].ok(&["snapshot", "save", &file]);
-    let saved = metcd::snapshot::verify_file(Path::new(&file)).unwrap().revision;
+    let saved = metcd_storage::snapshot::verify_file(Path::new(&file)).unwrap().revision;
     until("writes continue", || revision(&old[0]) > saved);
     drop(load);
 

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
-use metcd::client::{Client, Outcome};
-use metcd::tls::{Connector, Trust};
+use metcd::client::{Client, Outcome, Trust};
 use metcd_harness::{ServerProcess, free_ports, program};
+use metcd_server::tls::Connector;
 use prost_reflect::{DescriptorPool, Kind};
 
 use crate::launcher::launch;
@@ -175,7 +175,7 @@ fn all_requests(name: &str) -> Vec<Request> {
             });
         }
     };
-    let document: serde_json::Value = serde_json::from_str(include_str!("../../src/api/http/openapi.json")).unwrap();
+    let document: serde_json::Value = serde_json::from_str(include_str!("../../src/server/api/http/openapi.json")).unwrap();
     for (path, item) in document["paths"].as_object().unwrap() {
         for method in item.as_object().unwrap().keys().filter(|method| *method != "parameters") {
             let path = path.replace("{key}", name).replace("{id}", "999").replace("{name}", name);
@@ -189,7 +189,7 @@ fn all_requests(name: &str) -> Vec<Request> {
             add(method, path + &query, false, body.into());
         }
     }
-    let pool = DescriptorPool::decode(&include_bytes!("../../src/etcd_proto/descriptors.bin")[..]).unwrap();
+    let pool = DescriptorPool::decode(&include_bytes!("../../src/storage/etcd_proto/descriptors.bin")[..]).unwrap();
     let field = |value: &[u8]| [&[0x0a, value.len() as u8], value].concat();
     for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
         let message = match method
@@ -206,7 +206,7 @@ fn all_requests(name: &str) -> Vec<Request> {
         add("post", path, true, [&[0, 0, 0, 0, message.len() as u8], &message[..]].concat());
     }
     let key = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, name);
-    let gateway = include_str!("../../src/api/etcd/json.rs")
+    let gateway = include_str!("../../src/server/api/etcd/json.rs")
         .lines()
         .filter(|line| line.contains("pb."));
     for path in gateway.filter_map(|line| line.strip_prefix("    (\"")?.split('"').next()) {

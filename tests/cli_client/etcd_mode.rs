@@ -6,8 +6,9 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use metcd::tls::{Authority, Issued, Trust};
+use metcd::client::Trust;
 use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, free_port, free_ports, program};
+use metcd_server::tls::{Authority, Issued};
 use serde_json::{Value, json};
 use tokio_rustls::rustls::{ClientConnection, StreamOwned};
 

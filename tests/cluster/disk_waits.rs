@@ -102,11 +102,10 @@ async fn start_releases_the_reserve_if_a_quota_is_exceeded() {
 
 #[cfg(feature = "rocksdb")]
 mod rocksdb {
-    use std::path::PathBuf;
-
     use super::*;
     use crate::full_disk::{isolate_beyond_the_log, start_with_short_logs};
     use metcd_harness::attach_strace;
+    use std::path::PathBuf;
 
     fn database(cluster: &mut Cluster) -> PathBuf {
         let entries = cluster.node(1).data_dir.join("store").read_dir().unwrap();
@@ -211,12 +210,10 @@ mod rocksdb {
 /// A store that no member serves must not wait for space. RocksDB would, if a job fails while a write or a sync waits for that job.
 #[cfg(feature = "rocksdb")]
 mod rocksdb_of_a_tool {
-    use std::sync::{Arc, mpsc};
-
-    use metcd::config::StoreBackend;
-    use metcd::storage::store::{self, KvStore, StoreError, Table, WriteBatch};
-
     use super::*;
+    use metcd_core::kv_store::{KvStore, StoreError, Table, WriteBatch};
+    use metcd_storage::store::{self, StoreBackend};
+    use std::sync::{Arc, mpsc};
 
     /// Returns the error of `work` on a small disk. The outer result is `None` without permission to mount.
     fn error_on_disk(megabytes: u64, work: fn(&dyn KvStore, &SmallDisk) -> Result<(), StoreError>) -> Option<Option<String>> {

@@ -326,7 +326,7 @@ async fn cluster_that_can_write_stops_all_members_once_it_reaches_a_majority() {
 
 #[tokio::test]
 async fn added_address_or_unauthenticated_cluster_stops_no_other_cluster() {
-    let mut cluster = Cluster::prepare(Setup::of(3).set("log.level=info,metcd::server=debug")).await;
+    let mut cluster = Cluster::prepare(Setup::of(3).set("log.level=info,metcd_server::startup=debug")).await;
     require_own_secret(&mut cluster, 3);
     for id in 1..=3 {
         standalone(&mut cluster, id, "v").await;
@@ -530,7 +530,7 @@ async fn stored_claim_outlasts_the_growth_of_its_cluster() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     cluster.node(3).kill();
     // Member 3 was the only voter when 0.4.0 stored the claim.
-    let claim = metcd::datadir::origin::Claim {
+    let claim = metcd_server::datadir::origin::Claim {
         cluster_id: 7,
         peer_urls: vec![nowhere(), nowhere()],
         voters: vec![3],
@@ -548,7 +548,7 @@ async fn stored_claims_of_earlier_releases_stop_no_member() {
     // The files of 0.3.0 and 0.4.0.
     for (id, voters) in [(2, Vec::new()), (3, vec![1, 2, 3])] {
         cluster.node(id).kill();
-        let claim = metcd::datadir::origin::Claim {
+        let claim = metcd_server::datadir::origin::Claim {
             cluster_id: 7,
             peer_urls: vec![cluster.node(1).peer_url.clone(), nowhere()],
             voters,

@@ -492,7 +492,7 @@ async fn snapshot_installation_outlasts_a_completely_full_disk() {
         cluster.links.heal();
         let snapshot = eventually("the wait for space", SOON, async || {
             assert!(cluster.node(1).is_running(), "{store}");
-            let (index, path) = metcd::snapshot::files::newest(&data_dir.join("snapshots")).unwrap()?;
+            let (index, path) = metcd_storage::snapshot::files::newest(&data_dir.join("snapshots")).unwrap()?;
             (index >= next_index && cluster.node(1).log_text().contains("a write waits for space")).then_some(path)
         })
         .await;

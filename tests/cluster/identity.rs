@@ -267,7 +267,7 @@ async fn members_restored_from_different_backups_report_the_cause() {
 
 #[tokio::test]
 async fn two_clusters_cannot_be_merged_by_a_common_member_list() {
-    let mut cluster = Cluster::prepare(Setup::of(4).set("log.level=info,metcd::server=debug")).await;
+    let mut cluster = Cluster::prepare(Setup::of(4).set("log.level=info,metcd_server::startup=debug")).await;
     for pair in [[1, 2], [3, 4]] {
         pair.iter().for_each(|&id| start_with(&mut cluster, id, &pair));
     }
@@ -310,7 +310,7 @@ async fn old_members_do_not_serve_next_to_a_recovered_cluster() {
 
 #[tokio::test]
 async fn recovery_of_one_member_does_not_stop_a_healthy_majority() {
-    let mut cluster = Cluster::start(Setup::of(3).steady().set("log.level=info,metcd::server=debug")).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady().set("log.level=info,metcd_server::startup=debug")).await;
     for id in [2, 3] {
         cluster.logs(id, "cluster check passed").await;
     }

@@ -2,9 +2,9 @@
 //! A restore checks the disk space before it writes.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use metcd::snapshot::files;
-use metcd::tls::PeerSecret;
 use metcd_harness::{Cluster, SOON, Setup, SmallDisk, binary, copy_dir, eventually, noise, program};
+use metcd_server::tls::PeerSecret;
+use metcd_storage::snapshot::files;
 use serde_json::Value;
 
 use crate::engines::built;

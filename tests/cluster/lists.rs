@@ -88,7 +88,7 @@ impl Call {
 }
 
 fn descriptor(name: &str) -> prost_reflect::MessageDescriptor {
-    let pool = DescriptorPool::decode(&include_bytes!("../../src/etcd_proto/descriptors.bin")[..]).unwrap();
+    let pool = DescriptorPool::decode(&include_bytes!("../../src/storage/etcd_proto/descriptors.bin")[..]).unwrap();
     pool.get_message_by_name(&format!("etcdserverpb.{name}")).unwrap()
 }
 

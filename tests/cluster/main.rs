@@ -60,4 +60,4 @@ mod wall_clocks;
 mod witness;
 mod wrong_clock;
 
-use metcd::testing::random::Random as Seed;
+use metcd_core::testing::random::Random as Seed;

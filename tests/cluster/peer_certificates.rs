@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use metcd::tls::{Authority, CertFiles, Issued, PeerFiles, PeerKeys, PeerSecret};
 use metcd_harness::{Cluster, Setup, soon};
+use metcd_server::tls::{Authority, CertFiles, Issued, PeerFiles, PeerKeys, PeerSecret};
 
 use crate::secured::restart;
 use crate::upgrade::Load;

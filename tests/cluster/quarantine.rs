@@ -7,12 +7,12 @@
 use std::ops::{Bound, ControlFlow};
 use std::time::Duration;
 
-use metcd::config::StoreBackend;
-use metcd::state::command::HashReport;
-use metcd::state::divergence::HASH_REPORT_INTERVAL;
-use metcd::storage::store::{self, KvStore, Order, Table, WriteBatch};
+use metcd_core::kv_store::{KvStore, Order, Table, WriteBatch};
+use metcd_core::state::command::HashReport;
+use metcd_core::state::divergence::HASH_REPORT_INTERVAL;
 use metcd_harness::load::{Writers, check};
 use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
+use metcd_storage::store::{self, StoreBackend};
 use prost::Message as _;
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -217,7 +217,7 @@ async fn journal_half_that_becomes_a_segment_is_not_a_lost_file() {
     let mut cluster = Cluster::start(Setup::of(1).engines("sled", "memory")).await;
     let journal = cluster.node(1).data_dir.join("wal/journal-1");
     let first = journal.metadata().unwrap().ino();
-    let mut random = metcd::testing::random::Random(1);
+    let mut random = metcd_core::testing::random::Random(1);
     let value: Vec<u8> = (0..125_000).flat_map(|_| random.draw().to_le_bytes()).collect();
     let (client, url) = (client(), cluster.url(1));
     for number in 0..40 {

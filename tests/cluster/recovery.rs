@@ -95,7 +95,7 @@ async fn rule_13_sled_store_is_rebuilt_only_after_a_crash() {
     assert!(!log.contains(REBUILT) && !log.contains(LOADED), "{log}");
     let first = cluster.status(member).await["wal"]["first_index"].as_u64().unwrap();
     let snapshots = cluster.node(member).data_dir.join("snapshots");
-    let (newest, _) = metcd::snapshot::files::newest(&snapshots)
+    let (newest, _) = metcd_storage::snapshot::files::newest(&snapshots)
         .unwrap()
         .expect("the snapshot file is kept");
     assert!(first <= newest + 1, "the log begins at {first}, the newest snapshot is {newest}");

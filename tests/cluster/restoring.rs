@@ -198,9 +198,10 @@ async fn restored_clusters_repeat_no_lease_id_and_no_revision() {
     cluster.node(1).add_env("METCD__CLUSTER__FEATURE_LEVEL", "4");
     standalone(&mut cluster, 1, "v").await;
     let mut files = vec![back_up(&mut cluster, "original")];
-    cluster
-        .node(1)
-        .add_env("METCD__CLUSTER__FEATURE_LEVEL", metcd::state::command::FEATURE_LEVEL.to_string());
+    cluster.node(1).add_env(
+        "METCD__CLUSTER__FEATURE_LEVEL",
+        metcd_core::state::command::FEATURE_LEVEL.to_string(),
+    );
     let mut leases = std::collections::BTreeSet::from([1]);
     let mut revisions = Vec::new();
     for (ids, file) in [(&[1, 2, 3][..], 0), (&[1, 2, 3], 1), (&[1], 2), (&[1], 0), (&[1, 2, 3], 0)] {

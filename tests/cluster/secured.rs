@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use metcd::tls::{PeerKeys, PeerSecret};
 use metcd_harness::{Cluster, Node, SOON, Setup, eventually, soon};
+use metcd_server::tls::{PeerKeys, PeerSecret};
 use reqwest::Method;
 use serde_json::json;
 use tokio::net::TcpStream;
@@ -219,6 +219,6 @@ async fn failed_handshakes_and_logins_cause_no_election() {
 
 /// Lets the proxies of a secured cluster terminate peer TLS.
 pub fn peer_tls(secret: &std::path::Path) -> metcd_harness::PeerTls {
-    let keys = metcd::tls::PeerKeys::open(secret).unwrap();
+    let keys = metcd_server::tls::PeerKeys::open(secret).unwrap();
     (keys.server_config().unwrap().into(), keys.client_config().unwrap().into())
 }

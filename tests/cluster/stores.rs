@@ -173,7 +173,8 @@ async fn wrong_durability_record_is_corrected_and_a_real_loss_is_detected() {
 #[cfg(feature = "rocksdb")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn store_with_a_part_of_its_tables_is_a_real_loss() {
-    use metcd::storage::store::{self, Order, Table, WriteBatch};
+    use metcd_core::kv_store::{Order, Table, WriteBatch};
+    use metcd_storage::store;
     use std::ops::{Bound, ControlFlow};
     // The last tables of a snapshot. Without current keys, the hash does not show their loss.
     let tables = [Table::Member, Table::Auth, Table::Index, Table::Revision];
@@ -182,7 +183,7 @@ async fn store_with_a_part_of_its_tables_is_a_real_loss() {
         fill(&cluster, 0..5, "v").await;
         assert_eq!(cluster.call(Method::DELETE, 1, "/v1/kv?prefix=k/", None).await.0, 200);
         cluster.stop(1).await;
-        let store = store::open(metcd::config::StoreBackend::RocksDb, &cluster.node(1).data_dir.join("store")).unwrap();
+        let store = store::open(metcd_storage::store::StoreBackend::RocksDb, &cluster.node(1).data_dir.join("store")).unwrap();
         let mut batch = WriteBatch::default();
         for &table in lost {
             let delete = &mut |key: &[u8], _: &[u8]| {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use metcd::client::Client;
-use metcd::state::divergence::HASH_REPORT_INTERVAL;
+use metcd_core::state::divergence::HASH_REPORT_INTERVAL;
 use metcd_harness::load::Writers;
 use metcd_harness::{Cluster, Node, SOON, Setup, binary, eventually, program, soon};
 use parking_lot::Mutex;

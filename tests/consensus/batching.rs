@@ -1,6 +1,6 @@
 //! Concurrent requests share a batch while a resource is busy. Otherwise they do not wait, and a single client never does.
 
-use metcd::replication::consensus::Input;
+use metcd_core::consensus::Input;
 use raft::eraftpb::MessageType;
 
 use crate::harness::{BATCH_DELAY_MS, Cluster};

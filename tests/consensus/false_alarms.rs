@@ -1,6 +1,6 @@
 //! Late and repeated messages of correct peers are not rejected, and a member that has recovered is ready.
 
-use metcd::replication::consensus::{Input, Stall};
+use metcd_core::consensus::{Input, Stall};
 use raft::eraftpb::{Message, MessageType};
 
 use crate::harness::{Cluster, ELECTION_TICKS};

@@ -1,6 +1,6 @@
 //! A member sends only its own ReadIndex requests. The transport rejects a message with another sender, together with its batch.
 
-use metcd::replication::consensus::Input;
+use metcd_core::consensus::Input;
 use raft::eraftpb::MessageType;
 
 use crate::harness::Cluster;

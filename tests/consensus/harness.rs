@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use metcd::replication::consensus::proposals::{Gate, Proposal};
-use metcd::replication::consensus::{ConfChangeError, Consensus, Effects, Input, LogImage, Options, Persist, StartError, View, Vitals};
-use metcd::state::LogPosition;
-use metcd::state::command::{Body, Command, Delete, EntryPayload};
-use metcd::storage::wal::{LogStart, Recovered};
+use metcd_core::consensus::proposals::{Gate, Proposal};
+use metcd_core::consensus::{ConfChangeError, Consensus, Effects, Input, LogImage, Options, Persist, StartError, View, Vitals};
+use metcd_core::state::LogPosition;
+use metcd_core::state::command::{Body, Command, Delete, EntryPayload};
+use metcd_core::wal::{LogStart, Recovered};
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType, HardState};

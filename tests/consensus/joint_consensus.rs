@@ -1,6 +1,6 @@
 //! Rule 23: with a live quorum, a joint configuration is left within 10 s, even after a leader change.
 
-use metcd::replication::replica::reconcile::{Reconciler, Step};
+use metcd_core::replica::reconcile::{Reconciler, Step};
 use raft::eraftpb::{ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
 use crate::harness::{Cluster, change_of};

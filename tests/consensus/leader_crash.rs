@@ -1,6 +1,6 @@
 //! Followers elect a new leader before the election timeout if the leader is silent and refuses connections.
 
-use metcd::replication::consensus::{Input, Role};
+use metcd_core::consensus::{Input, Role};
 
 use crate::harness::{Cluster, ELECTION_TICKS};
 

@@ -1,4 +1,4 @@
-//! Scripted tests of [`metcd::replication::consensus`], with one behavior per file. Each test controls time, disks, the network and the
+//! Scripted tests of [`metcd_core::consensus`], with one behavior per file. Each test controls time, disks, the network and the
 //! state machine. The simulation (`tests/sim`) covers invariants under random faults.
 
 mod harness;

@@ -1,6 +1,6 @@
 //! A removed member stops only after it has learned of its removal and its vote is no longer needed.
 
-use metcd::replication::consensus::Input;
+use metcd_core::consensus::Input;
 use raft::eraftpb::ConfChangeV2;
 
 use crate::harness::{Cluster, ELECTION_TICKS, LINGER_TICKS, removal};

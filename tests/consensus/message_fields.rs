@@ -1,6 +1,6 @@
-//! raft-rs neither sets nor reads the fields that metcd gives another meaning (`src/replication/consensus/message_fields.rs`).
+//! raft-rs neither sets nor reads the fields that metcd gives another meaning (`src/core/consensus/message_fields.rs`).
 
-use metcd::replication::consensus::WITNESS_MARK;
+use metcd_core::consensus::WITNESS_MARK;
 use raft::eraftpb::MessageType::{MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse, MsgSnapshot, MsgTimeoutNow};
 use raft::eraftpb::{ConfState, Message, Snapshot};
 use raft::storage::MemStorage;

@@ -1,6 +1,6 @@
 //! Rule 21: no configuration change is proposed while another is pending, because raft-rs would silently turn it into an empty entry.
 
-use metcd::replication::consensus::ConfChangeError;
+use metcd_core::consensus::ConfChangeError;
 use raft::eraftpb::ConfChangeType;
 
 use crate::harness::{Cluster, change_of, removal};

@@ -1,6 +1,6 @@
 //! Entries are sent again only after a rejection or a reported loss.
 
-use metcd::replication::consensus::Input;
+use metcd_core::consensus::Input;
 use raft::eraftpb::MessageType;
 
 use crate::harness::{Cluster, ELECTION_TICKS, removal};

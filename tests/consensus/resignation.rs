@@ -1,6 +1,6 @@
 //! A leader resigns for a disk only if requests wait for it, and the nearest peer succeeds it.
 
-use metcd::replication::consensus::{Input, Options, Resource};
+use metcd_core::consensus::{Input, Options, Resource};
 use raft::eraftpb::{ConfChangeType, ConfState};
 
 use crate::harness::{Cluster, ELECTION_TICKS, bootstrap_disk, bootstrapped, change_of, options, start};

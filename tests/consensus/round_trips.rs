@@ -1,6 +1,6 @@
 //! Messages that a read or an election does not wait for.
 
-use metcd::replication::consensus::Input;
+use metcd_core::consensus::Input;
 use raft::eraftpb::MessageType;
 
 use crate::harness::{Cluster, ELECTION_TICKS};

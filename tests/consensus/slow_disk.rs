@@ -1,6 +1,6 @@
 //! A member with a slow disk applies the entries that a quorum has synced, and can take over the leadership.
 
-use metcd::replication::consensus::Input;
+use metcd_core::consensus::Input;
 use raft::eraftpb::MessageType;
 
 use crate::harness::{Cluster, ELECTION_TICKS, removal};

@@ -2,8 +2,8 @@
 //! configuration changes and panics if a snapshot has replaced them. Regression tests for simulation seed 2551, in which a full disk kept
 //! the snapshot from becoming durable.
 
-use metcd::replication::consensus::{Consensus, Effects, Input};
-use metcd::storage::wal::LogStart;
+use metcd_core::consensus::{Consensus, Effects, Input};
+use metcd_core::wal::LogStart;
 use raft::eraftpb::{ConfState, Message, MessageType};
 
 use crate::harness::{ELECTION_TICKS, bootstrap_disk, bootstrapped, options, start};

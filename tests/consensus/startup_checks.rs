@@ -1,8 +1,8 @@
 //! Rules 7 and 9: a member starts only if its log and state have the same history, and uses the higher commit index of the two. A member
 //! whose log lacks acknowledged entries does not participate.
 
-use metcd::replication::consensus::StartError;
-use metcd::state::LogPosition;
+use metcd_core::consensus::StartError;
+use metcd_core::state::LogPosition;
 use raft::eraftpb::{ConfState, Entry, HardState, MessageType};
 
 use crate::harness::{Cluster, Disk, ELECTION_TICKS, options, start};

@@ -1,7 +1,7 @@
 //! Standby and leadership of a witness. The simulation covers snapshots and membership changes.
 
-use metcd::replication::consensus::Input;
-use metcd::storage::wal::LogStart;
+use metcd_core::consensus::Input;
+use metcd_core::wal::LogStart;
 use raft::eraftpb::MessageType;
 
 use crate::harness::{Cluster, ELECTION_TICKS};

@@ -1,6 +1,6 @@
 //! Explores each order of the first start, the conversion and the claims between clusters (tests/README.md).
 //!
-//! The decisions are those of the server: this program compiles their source files, which are private in the library. `world.rs` and
+//! The decisions are those of the server. `world.rs` and
 //! `steps.rs` replace the disks, the network and Raft. `FAULTS` and `SEEDS` set the bounds.
 
 mod inputs;
@@ -11,42 +11,6 @@ mod scenarios;
 mod search;
 mod steps;
 mod world;
-
-use metcd::{client, config, datadir, snapshot, state};
-
-#[allow(dead_code, reason = "the server uses the remaining items")]
-#[path = "../../src/replication"]
-mod replication {
-    pub use metcd::replication::transport;
-    #[path = "raft_loop/cluster_check.rs"]
-    pub mod raft_loop;
-}
-
-#[allow(dead_code, reason = "the server uses the remaining items")]
-#[path = "../../src/server"]
-mod server {
-    pub mod probe;
-    pub mod first_start {
-        mod agreement;
-        pub mod decision;
-    }
-    pub mod cluster_check {
-        pub mod claims;
-        pub mod rules;
-    }
-    /// Each machine has one spelling of its URL.
-    mod addresses {
-        pub fn is_same_url(one: &str, other: &str) -> bool {
-            one == other
-        }
-    }
-    /// No machine limits its feature level.
-    mod level {
-        pub fn advertised(_: &metcd::config::ClusterConfig) -> u32 {
-            metcd::state::command::FEATURE_LEVEL
-        }
-    }
-}
 
 use std::io::Write as _;
 

@@ -1,7 +1,8 @@
 //! The properties of each state, and of the states in which no step is due. They use none of the rules of the server.
 
+use metcd_server::raft_loop::CheckState;
+
 use crate::inputs::View;
-use crate::replication::raft_loop::CheckState;
 use crate::scenarios::{Directory, Role};
 use crate::world::{Cluster, World};
 

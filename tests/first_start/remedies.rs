@@ -1,8 +1,9 @@
 //! An operator who does only what the messages of the members advise.
 
+use metcd_server::startup::first_start::decision::Decision;
+
 use crate::inputs::{Site, View};
 use crate::scenarios::{Directory, Scenario};
-use crate::server::first_start::decision::Decision;
 use crate::steps::Kind;
 use crate::world::{FOREIGN_CLUSTER, List, Machine, Process, Record, World};
 

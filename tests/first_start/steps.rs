@@ -1,12 +1,13 @@
 //! The steps of machines, clients and the network. The probes of one decision see one moment.
 
-use crate::datadir::origin::Founding;
+use metcd_server::datadir::origin::Founding;
+use metcd_server::raft_loop::CheckState;
+use metcd_server::startup::first_start::decision::{Decision, Join};
+
 use crate::inputs::{View, listed_machines, table};
 use crate::properties::Violation;
 use crate::released;
-use crate::replication::raft_loop::CheckState;
 use crate::scenarios::Directory;
-use crate::server::first_start::decision::{Decision, Join};
 use crate::world::{Cluster, FOREIGN_CLUSTER, Process, Record, World};
 
 #[derive(Debug, Clone, Copy, PartialEq)]

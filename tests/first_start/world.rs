@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::datadir::origin::Founding;
-use crate::datadir::unbound::Votes;
-use crate::replication::raft_loop::CheckState;
+use metcd_server::datadir::origin::Founding;
+use metcd_server::datadir::unbound::Votes;
+use metcd_server::raft_loop::CheckState;
+use metcd_server::startup::cluster_check::claims::Listing;
+
 use crate::scenarios::{Directory, Role, Scenario};
-use crate::server::cluster_check::claims::Listing;
 
 const EXISTING_CLUSTER: u64 = 0xe;
 pub const FOREIGN_CLUSTER: u64 = 0xf;

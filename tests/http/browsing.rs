@@ -202,7 +202,11 @@ fn all_web_ui_files_are_served_and_insert_no_markup() {
             file.file_name().into_string().unwrap(),
             std::fs::read_to_string(file.path()).unwrap(),
         );
-        assert_eq!(server.get(&format!("/ui/{name}")).text(), text, "add {name} to src/api/http/ui.rs");
+        assert_eq!(
+            server.get(&format!("/ui/{name}")).text(),
+            text,
+            "add {name} to src/server/api/http/ui.rs"
+        );
         if name.ends_with(".js") {
             // Preloading fetches all modules in parallel.
             assert!(

@@ -11,7 +11,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage};
 use super::support::{Server, TIMEOUT, wait_until};
 
 fn descriptors() -> DescriptorPool {
-    DescriptorPool::decode(&include_bytes!("../../src/etcd_proto/descriptors.bin")[..]).unwrap()
+    DescriptorPool::decode(&include_bytes!("../../src/storage/etcd_proto/descriptors.bin")[..]).unwrap()
 }
 
 /// Makes a gRPC call. Returns the framed response messages and the status.

@@ -196,9 +196,9 @@ fn a_backup_is_a_snapshot_with_valid_checksums() {
     assert_eq!(backup.header("content-length"), "", "the length is not known in advance");
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), &backup.body).unwrap();
-    assert_eq!(metcd::snapshot::verify_file(file.path()).unwrap().revision, 2);
+    assert_eq!(metcd_storage::snapshot::verify_file(file.path()).unwrap().revision, 2);
     std::fs::write(file.path(), &backup.body[..backup.body.len() - 1]).unwrap();
-    assert!(metcd::snapshot::verify_file(file.path()).is_err());
+    assert!(metcd_storage::snapshot::verify_file(file.path()).is_err());
 }
 
 #[test]

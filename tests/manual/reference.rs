@@ -18,7 +18,7 @@ fn assert_same(documented: &BTreeSet<String>, actual: &BTreeSet<String>) {
 
 /// Returns the document of `GET /openapi.json`. tests/http compares it with the routes of a running server.
 fn openapi() -> Value {
-    serde_json::from_str(&read("src/api/http/openapi.json")).unwrap()
+    serde_json::from_str(&read("src/server/api/http/openapi.json")).unwrap()
 }
 
 /// Returns the Rust sources below `directory` without unit tests and comment lines. Continued string literals are joined.
@@ -68,7 +68,7 @@ fn error_table_has_every_code_with_its_status() {
     assert_same(&documented.keys().cloned().collect(), &serde_json::from_value(codes).unwrap());
 
     // The source pairs most codes with their status as `(StatusCode::GONE, "compacted")`.
-    let source = read("src/api/http/error.rs");
+    let source = read("src/server/api/http/error.rs");
     let pairs: Vec<_> = source
         .lines()
         .filter_map(|line| line.split_once("=> (StatusCode::")?.1.split_once("\")")?.0.split_once(", \""))

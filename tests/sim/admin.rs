@@ -1,6 +1,6 @@
 //! A simulated administrator that adds, removes and replaces members and transfers leadership through random members.
 
-use metcd::replication::replica::{LeaderRequest, NewMember};
+use metcd_core::replica::{LeaderRequest, NewMember};
 
 use crate::machine::Machine;
 use crate::node::peer_url;

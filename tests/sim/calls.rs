@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use metcd::replication::consensus::proposals::Gate;
-use metcd::state::command::{Command, KeySpan};
-use metcd::state::outcome::{CommandError, CommandResult, KeyValue};
-use metcd::state::reader::{RangeQuery, StateReader};
+use metcd_core::consensus::proposals::Gate;
+use metcd_core::state::command::{Command, KeySpan};
+use metcd_core::state::outcome::{CommandError, CommandResult, KeyValue};
+use metcd_core::state::reader::{RangeQuery, StateReader};
 
 use crate::plan::{MS, Micros};
 use crate::world::{Event, World};

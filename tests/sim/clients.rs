@@ -11,11 +11,11 @@ mod round_trips;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use metcd::state::command::{
+use metcd_core::state::command::{
     Body, Command, Compact, Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, Idempotency, KeySpan, LeaseGrant,
     LeaseRevoke, Put, RevisionJump, Txn, TxnOp, TxnOpBody,
 };
-use metcd::state::outcome::{CommandError, CommandResult};
+use metcd_core::state::outcome::{CommandError, CommandResult};
 
 use crate::calls::{Answer, Request};
 use crate::oracle::linear::{Expect, Value};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use metcd::storage::wal::memory::FaultAt;
+use metcd_storage::wal::memory::FaultAt;
 use raft::eraftpb::{Entry, EntryType};
 
 use crate::machine::{FASTEST_CLOCK, Machine, SLOWEST_CLOCK, Trap};

@@ -2,7 +2,7 @@
 //! delays requests is replaced in time, the culprit is named, and no leader changes without need. With the memory store, a member with a
 //! slow or hung disk counts as healthy.
 
-use metcd::replication::consensus::{HealthVerdict, Resource};
+use metcd_core::consensus::{HealthVerdict, Resource};
 
 use crate::faults::Cure;
 use crate::machine::Impaired;

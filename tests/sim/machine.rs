@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use metcd::storage::wal::memory::Disk;
+use metcd_storage::wal::memory::Disk;
 
 use crate::node::Process;
 use crate::plan::{Micros, SECOND};
@@ -96,7 +96,7 @@ impl Machine {
         } else if is_initial && self.boot <= 3 {
             2
         } else {
-            metcd::state::command::FEATURE_LEVEL
+            metcd_core::state::command::FEATURE_LEVEL
         }
     }
 }

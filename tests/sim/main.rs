@@ -110,7 +110,7 @@ fn parse_command(command: &str) -> Settings {
     std::fs::set_permissions(&cargo, std::fs::Permissions::from_mode(0o755)).unwrap();
     let path = format!("{}:{}", bin.path().display(), std::env::var("PATH").unwrap());
     let output = std::process::Command::new("sh")
-        .arg(std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(script))
+        .arg(std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(script))
         .args(options.split(' '))
         .env("PATH", path)
         .output()
@@ -145,7 +145,7 @@ fn printed_command_reproduces_the_settings() {
 #[test]
 #[ignore = "special: scripts/simulate --mutants"]
 fn a_failure_is_repeated_by_the_command_that_is_printed() {
-    use metcd::testing::mutants::Mutant;
+    use metcd_core::testing::mutants::Mutant;
     for mutant in [Mutant::ApplyTwice, Mutant::OldOffer, Mutant::ShortLeases] {
         let failures = (0..400).filter_map(|seed| {
             let settings = Settings {

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use metcd::replication::consensus::is_response;
-use metcd::replication::replica::admission::MemberTable;
-use metcd::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
+use metcd_core::consensus::is_response;
+use metcd_core::replica::admission::MemberTable;
+use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
 use raft::eraftpb::Message;
 
 use crate::plan::{FaultKind, Micros, Plan, SECOND};

@@ -102,7 +102,7 @@ pub struct Settings {
     pub trace: bool,
     /// The bug to inject.
     #[cfg(feature = "mutants")]
-    pub mutant: Option<metcd::testing::mutants::Mutant>,
+    pub mutant: Option<metcd_core::testing::mutants::Mutant>,
 }
 
 impl Settings {

@@ -27,7 +27,7 @@ pub struct RunOptions {
     pub faults_until: Micros,
     /// The bug to inject.
     #[cfg(feature = "mutants")]
-    pub mutant: Option<metcd::testing::mutants::Mutant>,
+    pub mutant: Option<metcd_core::testing::mutants::Mutant>,
 }
 
 impl Default for RunOptions {
@@ -69,7 +69,7 @@ impl RunOptions {
             without: text("SIM_WITHOUT").map_or(Vec::new(), |names| names.split(',').map(|name| named(&FAULT_KINDS, name)).collect()),
             faults_until: number("SIM_FAULTS_UNTIL", Micros::MAX).saturating_mul(SECOND),
             #[cfg(feature = "mutants")]
-            mutant: text("SIM_MUTANT").map(|name| named(metcd::testing::mutants::ALL, &name)),
+            mutant: text("SIM_MUTANT").map(|name| named(metcd_core::testing::mutants::ALL, &name)),
         }
     }
 
@@ -153,7 +153,7 @@ pub fn explore(from: u64, seeds: u64, asked: &RunOptions) -> Stats {
 
 /// Returns the seed of a mutant in the table of the README.
 #[cfg(feature = "mutants")]
-fn documented_seed(mutant: metcd::testing::mutants::Mutant) -> Option<u64> {
+fn documented_seed(mutant: metcd_core::testing::mutants::Mutant) -> Option<u64> {
     let (_, row) = include_str!("README.md").split_once(&format!("\n| {mutant:?} |"))?;
     row.split('|').next()?.trim().parse().ok()
 }
@@ -161,7 +161,7 @@ fn documented_seed(mutant: metcd::testing::mutants::Mutant) -> Option<u64> {
 /// Injects each known bug and prints a seed that detects it. Panics if a bug survives.
 #[cfg(feature = "mutants")]
 pub fn find_mutants(seeds: u64) {
-    use metcd::testing::mutants::{ALL, Mutant};
+    use metcd_core::testing::mutants::{ALL, Mutant};
     let mut survivors = Vec::new();
     // These bugs are too rare for the seed budget. Tests in `replica::snapshots` and `clients` cover them.
     let rare = [Mutant::InstallInFront, Mutant::RenewWithoutQuorum, Mutant::CheckRemovalOnce];

@@ -1,6 +1,6 @@
 //! The only source of randomness: seeded xoshiro256++. It is implemented here so that its output never changes.
 
-use metcd::testing::random::Random;
+use metcd_core::testing::random::Random;
 
 /// A stream of random numbers.
 pub struct Rng([u64; 4]);

@@ -2,8 +2,8 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use metcd::replication::consensus::Role;
-use metcd::state::command::MemberRecord;
+use metcd_core::consensus::Role;
+use metcd_core::state::command::MemberRecord;
 
 use crate::plan::{SECOND, Settings};
 use crate::stats::Stats;
@@ -20,7 +20,7 @@ pub struct Report {
 /// Runs one seed. A panic counts as a violation.
 pub fn run(settings: Settings) -> Report {
     #[cfg(feature = "mutants")]
-    metcd::testing::mutants::switch(settings.mutant);
+    metcd_core::testing::mutants::switch(settings.mutant);
     let mut world = World::new(settings);
     let outcome = catch_unwind(AssertUnwindSafe(|| play(&mut world)));
     if let Err(panic) = outcome {

@@ -1,8 +1,8 @@
 //! Schedules that random faults rarely produce. A schedule runs before the safety phase, under the load
 //! of the clients, and ends with the availability oracle. The seed selects its variant and its timing.
 
-use metcd::replication::replica::{LeaderRequest, NewMember};
-use metcd::state::command::MemberRecord;
+use metcd_core::replica::{LeaderRequest, NewMember};
+use metcd_core::state::command::MemberRecord;
 
 use crate::impairments::{Fault, Victim};
 use crate::node::peer_url;

@@ -1,8 +1,8 @@
 //! Automatic replacement (`cluster.replace_lost_members`). A machine with an empty disk requests the place of the member with its name.
 //! That member has lost its disk, is running behind a partition, or is healthy.
 
-use metcd::replication::replica::{LeaderRequest, NewMember};
-use metcd::state::StateReader;
+use metcd_core::replica::{LeaderRequest, NewMember};
+use metcd_core::state::StateReader;
 
 use crate::faults::Cure;
 use crate::machine::Machine;

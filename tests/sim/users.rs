@@ -3,13 +3,13 @@
 //!
 //! All other clients act as `anonymous`, which has full access.
 
-use metcd::state::auth::command::{
+use metcd_core::state::auth::command::{
     AuthChange, AuthCommand, CallerId, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,
 };
-use metcd::state::auth::{AuthError, hash_of};
-use metcd::state::command::{Body, Command, Conditions, KeySpan, Put};
-use metcd::state::level::THIRD;
-use metcd::state::outcome::{CommandError, CommandResult, Success};
+use metcd_core::state::auth::{AuthError, hash_of};
+use metcd_core::state::command::{Body, Command, Conditions, KeySpan, Put};
+use metcd_core::state::level::THIRD;
+use metcd_core::state::outcome::{CommandError, CommandResult, Success};
 
 use crate::calls::{Answer, Request};
 use crate::plan::{MS, SECOND};

@@ -3,10 +3,10 @@
 
 use std::task::Poll;
 
-use metcd::state::StateReader;
-use metcd::state::command::KeySpan;
-use metcd::state::reader::ReadError;
-use metcd::state::watch::{WatchFilter, Watcher};
+use metcd_core::state::StateReader;
+use metcd_core::state::command::KeySpan;
+use metcd_core::state::reader::ReadError;
+use metcd_core::state::watch::{WatchFilter, Watcher};
 
 use crate::node::Waiter;
 use crate::oracle::history::{key_change, poll_watch};

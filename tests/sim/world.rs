@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
-use metcd::replication::consensus::WITNESS_MARK;
-use metcd::replication::replica::{self, LeaderError};
-use metcd::snapshot::{SnapshotError, SnapshotWriter};
-use metcd::state::{SnapshotView, StateError};
+use metcd_core::consensus::WITNESS_MARK;
+use metcd_core::replica::{self, LeaderError};
+use metcd_core::state::{SnapshotView, StateError};
+use metcd_storage::snapshot::{SnapshotError, SnapshotWriter};
 use raft::eraftpb::{ConfState, Message};
 
 use crate::calls::{Answer, Calls};

@@ -6,14 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metcd::config::StoreBackend;
-use metcd::snapshot::{install, write_file};
-use metcd::state::command::{Body, FEATURE_LEVEL, HashReport, Put, TxnOpBody};
-use metcd::state::divergence::HASH_REPORT_INTERVAL;
-use metcd::state::reader::LeaseInfo;
-use metcd::state::watch::{RevisionEvents, Watcher};
-use metcd::state::{Record, State};
-use metcd::storage::store::{KvStore, open};
+use metcd_core::kv_store::KvStore;
+use metcd_core::state::command::{Body, FEATURE_LEVEL, HashReport, Put, TxnOpBody};
+use metcd_core::state::divergence::HASH_REPORT_INTERVAL;
+use metcd_core::state::reader::LeaseInfo;
+use metcd_core::state::watch::{RevisionEvents, Watcher};
+use metcd_core::state::{Record, State};
+use metcd_storage::snapshot::{install, write_file};
+use metcd_storage::store::{StoreBackend, open};
 use proptest::prelude::*;
 use raft::eraftpb::Entry;
 use tempfile::TempDir;
@@ -42,7 +42,7 @@ struct Engine {
 /// Observable state that is compared between engines.
 #[derive(Debug, PartialEq)]
 struct Observed {
-    applied: metcd::state::LogPosition,
+    applied: metcd_core::state::LogPosition,
     revision: u64,
     compacted_revision: u64,
     /// `/v1/hash` at every revision that can be read.
@@ -242,7 +242,7 @@ proptest! {
 #[test]
 #[ignore = "extended: writes more than the cache of sled"]
 fn sled_completes_a_batch_that_exceeds_its_cache() {
-    use metcd::storage::store::{Table, WriteBatch};
+    use metcd_core::kv_store::{Table, WriteBatch};
     let directory = tempfile::tempdir().unwrap();
     let store = open(StoreBackend::Sled, directory.path()).unwrap();
     let (written, is_written) = std::sync::mpsc::sync_channel(1);
@@ -264,7 +264,7 @@ fn sled_completes_a_batch_that_exceeds_its_cache() {
 #[cfg(feature = "rocksdb")]
 #[test]
 fn manifest_of_rocksdb_stays_small() {
-    use metcd::storage::store::{MAX_KEY_BYTES, Table, WriteBatch};
+    use metcd_core::kv_store::{MAX_KEY_BYTES, Table, WriteBatch};
     let directory = tempfile::tempdir().unwrap();
     let store = open(StoreBackend::RocksDb, directory.path()).unwrap();
     for _ in 0..300 {

@@ -3,9 +3,9 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use metcd::state::command::{Body, LeaseGrant, MembershipChange};
-use metcd::state::{ConfDecision, State};
-use metcd::storage::store::{KvStore, MemoryStore, Op, Order, TABLES, Table, WriteBatch};
+use metcd_core::kv_store::{KvStore, MemoryStore, Op, Order, TABLES, Table, WriteBatch};
+use metcd_core::state::command::{Body, LeaseGrant, MembershipChange};
+use metcd_core::state::{ConfDecision, State};
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use metcd::state::StateReader;
-use metcd::state::command::{Body, Compact, KeySpan, Stamp};
-use metcd::state::folders::FolderQuery;
-use metcd::state::history::{HistoryQuery, PastChange};
-use metcd::state::reader::RangeQuery;
-use metcd::storage::store::Table;
+use metcd_core::kv_store::Table;
+use metcd_core::state::StateReader;
+use metcd_core::state::command::{Body, Compact, KeySpan, Stamp};
+use metcd_core::state::folders::FolderQuery;
+use metcd_core::state::history::{HistoryQuery, PastChange};
+use metcd_core::state::reader::RangeQuery;
 use proptest::prelude::*;
 
 use crate::observed::ObservedStore;

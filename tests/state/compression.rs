@@ -1,11 +1,11 @@
 //! Compressed values have the results, hashes and sizes of their original bytes. `backends` checks this with random commands.
 
 use futures_util::FutureExt as _;
-use metcd::state::command::{Body, KeySpan, Put, Txn, TxnGet, TxnOp, TxnOpBody};
-use metcd::state::compression::compress;
-use metcd::state::history::HistoryQuery;
-use metcd::state::outcome::{CommandResult, Success, TxnResponse};
-use metcd::state::{StateError, StateExport, facts, level};
+use metcd_core::state::command::{Body, KeySpan, Put, Txn, TxnGet, TxnOp, TxnOpBody};
+use metcd_core::state::compression::compress;
+use metcd_core::state::history::HistoryQuery;
+use metcd_core::state::outcome::{CommandResult, Success, TxnResponse};
+use metcd_core::state::{StateError, StateExport, facts, level};
 
 use crate::support::{Node, command, delete, drain, entry, everything, payload, put};
 

@@ -3,20 +3,20 @@
 
 use std::sync::Arc;
 
-use metcd::api::changes_each_key_once;
-use metcd::state::auth::command::{
+use metcd_core::state::auth::command::{
     AuthChange, AuthCommand, CallerId, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,
 };
-use metcd::state::auth::hash_of;
-use metcd::state::command::{
+use metcd_core::state::auth::hash_of;
+use metcd_core::state::command::{
     Body, Command, Compact, Compare, CompareTarget, DeleteRange, EntryPayload, Evict, FEATURE_LEVEL, KeySpan, LeaseExpire, LeaseGrant,
     LeaseRevoke, Put, RevisionJump, Txn, TxnGet, TxnOp, TxnOpBody,
 };
-use metcd::state::folders::FolderQuery;
-use metcd::state::history::HistoryQuery;
-use metcd::state::reader::RangeQuery;
-use metcd::state::watch::{WatchFilter, Watcher};
-use metcd::state::{State, work};
+use metcd_core::state::folders::FolderQuery;
+use metcd_core::state::history::HistoryQuery;
+use metcd_core::state::reader::RangeQuery;
+use metcd_core::state::watch::{WatchFilter, Watcher};
+use metcd_core::state::{State, work};
+use metcd_server::api::changes_each_key_once;
 
 use self::Size::{Keys, Leases, Operations, Permissions, Roles, Users, Versions, Watches};
 use crate::observed::ObservedStore;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use metcd::state::command::{Body, Compact, DeleteRange, KeySpan, SortBy, Txn, TxnOp, TxnOpBody};
-use metcd::state::outcome::CommandError;
-use metcd::state::reader::RangeQuery;
-use metcd::state::{Record, State};
-use metcd::storage::store::{KvStore, Order, Table, WriteBatch};
+use metcd_core::kv_store::{KvStore, Order, Table, WriteBatch};
+use metcd_core::state::command::{Body, Compact, DeleteRange, KeySpan, SortBy, Txn, TxnOp, TxnOpBody};
+use metcd_core::state::outcome::CommandError;
+use metcd_core::state::reader::RangeQuery;
+use metcd_core::state::{Record, State};
 
 use crate::observed::{ObservedStore, Reads};
 use crate::support::{Node, all_keys, command, delete, delete_prefix, payload, put, refusal};

@@ -6,13 +6,13 @@ mod pages;
 
 use std::sync::Arc;
 
-use metcd::snapshot::RecordSource;
-use metcd::snapshot::etcd::{EtcdFile, EtcdFileError, Export, Import, Summary};
-use metcd::state::command::{
+use metcd_core::kv_store::{KvStore as _, MemoryStore, Table, WriteBatch};
+use metcd_core::state::command::{
     Body, Compact, DeleteRange, FEATURE_LEVEL, KeySpan, LeaseGrant, LeaseRevoke, Put, RevisionJump, Txn, TxnOp, TxnOpBody,
 };
-use metcd::state::{HistoryEntry, Record, State, StateExport};
-use metcd::storage::store::{KvStore as _, MemoryStore, Table, WriteBatch};
+use metcd_core::state::{HistoryEntry, Record, State, StateExport};
+use metcd_storage::snapshot::RecordSource;
+use metcd_storage::snapshot::etcd::{EtcdFile, EtcdFileError, Export, Import, Summary};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

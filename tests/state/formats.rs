@@ -3,11 +3,11 @@
 //!
 //! The files in `formats/` are the output of the release that had level 2. They must never change.
 
-use metcd::snapshot::SnapshotWriter;
-use metcd::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, PutUser, RoleNames};
-use metcd::state::command::{
+use metcd_core::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, PutUser, RoleNames};
+use metcd_core::state::command::{
     Body, Command, Compact, Conditions, Delete, DeleteRange, KeySpan, LeaseGrant, LeaseRevoke, Put, Txn, TxnGet, TxnOp, TxnOpBody,
 };
+use metcd_storage::snapshot::SnapshotWriter;
 
 use super::support::*;
 

@@ -4,10 +4,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use metcd::snapshot::{consume, files, verify_file, write_file};
-use metcd::state::State;
-use metcd::state::command::FEATURE_LEVEL;
-use metcd::storage::store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch};
+use metcd_core::kv_store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch};
+use metcd_core::state::State;
+use metcd_core::state::command::FEATURE_LEVEL;
+use metcd_storage::snapshot::{consume, files, verify_file, write_file};
 use parking_lot::Mutex;
 
 use crate::support::{Node, records_of};

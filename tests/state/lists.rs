@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use metcd::state::command::{Body, Compact, KeySpan};
-use metcd::state::reader::{RangeQuery, StateReader};
-use metcd::storage::store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch, open};
+use metcd_core::kv_store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch};
+use metcd_core::state::command::{Body, Compact, KeySpan};
+use metcd_core::state::reader::{RangeQuery, StateReader};
+use metcd_storage::store::open;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use metcd::config::StoreBackend;
-use metcd::snapshot::{install, write_file};
-use metcd::state::State;
-use metcd::state::command::{Body, Compact, DeleteRange, KeySpan, Txn, TxnOp, TxnOpBody};
-use metcd::state::reader::RangeQuery;
-use metcd::storage::store::open;
+use metcd_core::state::State;
+use metcd_core::state::command::{Body, Compact, DeleteRange, KeySpan, Txn, TxnOp, TxnOpBody};
+use metcd_core::state::reader::RangeQuery;
+use metcd_storage::snapshot::{install, write_file};
+use metcd_storage::store::{StoreBackend, open};
 use proptest::prelude::*;
 use tempfile::TempDir;
 
@@ -129,9 +128,9 @@ impl Member {
                 let store = &mut self.node.store;
                 if store.keeps_records() {
                     // Drop all handles of the store before reopening it.
-                    self.node.state = State::open(Arc::new(metcd::storage::store::MemoryStore::new())).unwrap();
+                    self.node.state = State::open(Arc::new(metcd_core::kv_store::MemoryStore::new())).unwrap();
                     store.close().unwrap();
-                    *store = Arc::new(metcd::storage::store::MemoryStore::new());
+                    *store = Arc::new(metcd_core::kv_store::MemoryStore::new());
                     *store = open(self.backend, self.directory.path()).unwrap();
                 }
                 self.node.state = State::open(store.clone()).unwrap();

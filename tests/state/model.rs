@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use metcd::state::command::{
+use metcd_core::state::command::{
     Body, Command, Compare, CompareOp, CompareTarget, Conditions, DeleteRange, KeySpan, Put, SortBy, Txn, TxnGet, TxnOpBody,
 };
-use metcd::state::outcome::{
+use metcd_core::state::outcome::{
     CommandError, CommandResult, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, Success, TxnResponse, TxnResult,
 };
-use metcd::state::watch::{Event, EventKind};
+use metcd_core::state::watch::{Event, EventKind};
 
 pub type Keys = BTreeMap<Vec<u8>, KeyValue>;
 

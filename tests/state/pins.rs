@@ -3,13 +3,13 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use metcd::state::command::{Body, Compact, FEATURE_LEVEL, KeySpan, SortBy, Txn, TxnGet, TxnOp, TxnOpBody};
-use metcd::state::folders::FolderQuery;
-use metcd::state::history::HistoryQuery;
-use metcd::state::reader::{RangeQuery, ReadError};
-use metcd::state::usage::UsageQuery;
-use metcd::state::{SnapshotView, StateReader};
-use metcd::storage::store::{KvStore, Order, Table};
+use metcd_core::kv_store::{KvStore, Order, Table};
+use metcd_core::state::command::{Body, Compact, FEATURE_LEVEL, KeySpan, SortBy, Txn, TxnGet, TxnOp, TxnOpBody};
+use metcd_core::state::folders::FolderQuery;
+use metcd_core::state::history::HistoryQuery;
+use metcd_core::state::reader::{RangeQuery, ReadError};
+use metcd_core::state::usage::UsageQuery;
+use metcd_core::state::{SnapshotView, StateReader};
 use parking_lot::Mutex;
 
 use crate::observed::ObservedStore;

@@ -3,17 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metcd::state::command::{
+use metcd_core::kv_store::{KvStore, MemoryStore, WriteBatch};
+use metcd_core::state::command::{
     Body, Command, Compact, Compare, Conditions, Delete, DeleteRange, Evict, FEATURE_LEVEL, Idempotency, KeySpan, LeaseExpire, LeaseGrant,
     LeaseRevoke, Put, RevisionFilter, RevisionJump, Txn, TxnGet, TxnOp, TxnOpBody,
 };
-use metcd::state::compression::compress;
-use metcd::state::outcome::{CommandError, CommandResult, DeleteRangeResult, DeleteResult, PutResult, Success, TxnResponse, TxnResult};
-use metcd::state::reader::{RangeQuery, ReadError};
-use metcd::state::watch::{Event, EventKind, RevisionEvents, WatchFilter};
-use metcd::state::{State, StateReader};
-use metcd::storage::store::MemoryStore;
-use metcd::storage::store::{KvStore, WriteBatch};
+use metcd_core::state::compression::compress;
+use metcd_core::state::outcome::{
+    CommandError, CommandResult, DeleteRangeResult, DeleteResult, PutResult, Success, TxnResponse, TxnResult,
+};
+use metcd_core::state::reader::{RangeQuery, ReadError};
+use metcd_core::state::watch::{Event, EventKind, RevisionEvents, WatchFilter};
+use metcd_core::state::{State, StateReader};
 use proptest::prelude::*;
 use raft::eraftpb::Entry;
 

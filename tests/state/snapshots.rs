@@ -3,11 +3,11 @@
 use std::io::Cursor;
 use std::sync::Arc;
 
-use metcd::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter, fill, install, verify_file, write_file};
-use metcd::state::auth::command::{AuthChange, AuthCommand, PutUser};
-use metcd::state::command::{Body, Compact, FEATURE_LEVEL, LeaseGrant, Put};
-use metcd::state::{Record, State};
-use metcd::storage::store::{KvStore, MemoryStore, Table};
+use metcd_core::kv_store::{KvStore, MemoryStore, Table};
+use metcd_core::state::auth::command::{AuthChange, AuthCommand, PutUser};
+use metcd_core::state::command::{Body, Compact, FEATURE_LEVEL, LeaseGrant, Put};
+use metcd_core::state::{Record, State};
+use metcd_storage::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter, fill, install, verify_file, write_file};
 
 use crate::support::{CLUSTER, Node, delete, idempotency, put};
 
@@ -58,7 +58,7 @@ fn installed_snapshot_equals_its_source_state() {
     );
 
     let store = Arc::new(MemoryStore::new());
-    let mut garbage = metcd::storage::store::WriteBatch::default();
+    let mut garbage = metcd_core::kv_store::WriteBatch::default();
     garbage.put(Table::Member, b"\x01whatever".to_vec(), Vec::new());
     store.write(garbage).unwrap();
     assert_eq!(install(&path, &*store).unwrap(), written);
@@ -81,7 +81,7 @@ fn every_table_is_in_a_snapshot() {
     let change = Some(AuthChange::PutUser(PutUser::default()));
     assert!(with_users.run(Body::Auth(AuthCommand { change })).result.is_ok());
     records.extend(with_users.records());
-    for table in metcd::storage::store::TABLES {
+    for table in metcd_core::kv_store::TABLES {
         assert!(records.iter().any(|record| record.table == table), "no record of {table:?}");
     }
 }
@@ -111,7 +111,7 @@ fn a_chunk_is_bounded() {
     let mut writer = SnapshotWriter::new(node.state.snapshot_view());
     let mut chunks = 0;
     while let Some(chunk) = writer.next_chunk().unwrap() {
-        assert!(chunk.len() <= metcd::snapshot::CHUNK_BYTES + 8192, "{} bytes", chunk.len());
+        assert!(chunk.len() <= metcd_storage::snapshot::CHUNK_BYTES + 8192, "{} bytes", chunk.len());
         chunks += 1;
     }
     assert!(chunks >= 4, "{chunks} chunks");
@@ -192,7 +192,7 @@ fn download_of_a_newer_level_is_verified_but_not_loaded() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let verify = |bytes: &[u8]| {
         std::fs::write(file.path(), bytes).unwrap();
-        metcd::snapshot::verify_checksums(file.path())
+        metcd_storage::snapshot::verify_checksums(file.path())
     };
     assert_eq!(verify(&bytes).unwrap().bytes, bytes.len() as u64);
     for at in 0..bytes.len() {

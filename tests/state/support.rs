@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use metcd::state::command::{
+use metcd_core::kv_store::{KvStore, MemoryStore};
+use metcd_core::state::command::{
     Body, Command, Delete, DeleteRange, EntryPayload, FEATURE_LEVEL, Idempotency, KeySpan, MemberRecord, Put, Stamp,
 };
-use metcd::state::outcome::{CommandError, CommandResult, PutResult, Success};
-use metcd::state::reader::RangeQuery;
-use metcd::state::watch::{RevisionEvents, WatchFilter, Watcher};
-use metcd::state::{Record, State, StateReader, level};
-use metcd::storage::store::KvStore;
-use metcd::storage::store::MemoryStore;
+use metcd_core::state::outcome::{CommandError, CommandResult, PutResult, Success};
+use metcd_core::state::reader::RangeQuery;
+use metcd_core::state::watch::{RevisionEvents, WatchFilter, Watcher};
+use metcd_core::state::{Record, State, StateReader, level};
 use prost::Message;
 use raft::eraftpb::Entry;
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use metcd::snapshot::{install, write_file};
-use metcd::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump, SetQuota, Txn, TxnOp, TxnOpBody};
-use metcd::state::outcome::CommandError;
-use metcd::state::quota::QuotaMeter;
-use metcd::state::usage::{Amount, Usage, UsageQuery};
-use metcd::state::{State, facts, level};
-use metcd::storage::store::open;
+use metcd_core::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump, SetQuota, Txn, TxnOp, TxnOpBody};
+use metcd_core::state::outcome::CommandError;
+use metcd_core::state::quota::QuotaMeter;
+use metcd_core::state::usage::{Amount, Usage, UsageQuery};
+use metcd_core::state::{State, facts, level};
+use metcd_storage::snapshot::{install, write_file};
+use metcd_storage::store::open;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 

@@ -7,17 +7,17 @@ mod shares;
 
 use std::sync::Arc;
 
-use metcd::state::auth::command::{
+use metcd_core::kv_store::{KvStore as _, MemoryStore, WriteBatch};
+use metcd_core::state::auth::command::{
     AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,
 };
-use metcd::state::auth::{AuthDone, AuthError, Credentials, hash_of, token_text};
-use metcd::state::command::{
+use metcd_core::state::auth::{AuthDone, AuthError, Credentials, hash_of, token_text};
+use metcd_core::state::command::{
     Body, Command, Compact, Compare, Conditions, DeleteRange, EntryPayload, Evict, FEATURE_LEVEL, KeySpan, LeaseGrant, Put, Txn, TxnGet,
     TxnOp, TxnOpBody,
 };
-use metcd::state::outcome::{CommandError, CommandResult, Success};
-use metcd::state::{State, facts};
-use metcd::storage::store::{KvStore as _, MemoryStore, WriteBatch};
+use metcd_core::state::outcome::{CommandError, CommandResult, Success};
+use metcd_core::state::{State, facts};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use metcd::state::StateError;
-use metcd::state::command::{Body, Compact, KeySpan, RevisionJump};
-use metcd::state::history::HistoryQuery;
-use metcd::state::outcome::Success;
-use metcd::state::reader::{RangeQuery, ReadError};
-use metcd::state::watch::{Changes, EventKind, PrevValues, WatchFilter, WatchMark, Watcher};
+use metcd_core::state::StateError;
+use metcd_core::state::command::{Body, Compact, KeySpan, RevisionJump};
+use metcd_core::state::history::HistoryQuery;
+use metcd_core::state::outcome::Success;
+use metcd_core::state::reader::{RangeQuery, ReadError};
+use metcd_core::state::watch::{Changes, EventKind, PrevValues, WatchFilter, WatchMark, Watcher};
 
 use crate::support::{Node, all_keys, command, delete, delete_prefix, drain, everything, payload, put};
 
@@ -20,7 +20,7 @@ fn prefix(prefix: &[u8]) -> WatchFilter {
     }
 }
 
-fn revisions(changes: &[metcd::state::watch::RevisionEvents]) -> Vec<u64> {
+fn revisions(changes: &[metcd_core::state::watch::RevisionEvents]) -> Vec<u64> {
     changes.iter().map(|change| change.revision).collect()
 }
 
@@ -245,7 +245,7 @@ fn watch_from_the_compacted_revision_includes_its_deletions() {
     // A snapshot includes these events, and the next compaction deletes them from both states.
     let mut copy = Node::at_level(2);
     copy.store.clear().unwrap();
-    let mut batch = metcd::storage::store::WriteBatch::default();
+    let mut batch = metcd_core::kv_store::WriteBatch::default();
     node.records()
         .into_iter()
         .for_each(|record| batch.put(record.table, record.key, record.value));
@@ -259,12 +259,12 @@ fn watch_from_the_compacted_revision_includes_its_deletions() {
         node.collect_all_garbage();
         let mut rows = 0;
         let all = (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
-        for table in [metcd::storage::store::Table::Index, metcd::storage::store::Table::Revision] {
+        for table in [metcd_core::kv_store::Table::Index, metcd_core::kv_store::Table::Revision] {
             let count = &mut |_: &[u8], _: &[u8]| {
                 rows += 1;
                 std::ops::ControlFlow::Continue(())
             };
-            node.store.scan(table, all, metcd::storage::store::Order::Asc, count).unwrap();
+            node.store.scan(table, all, metcd_core::kv_store::Order::Asc, count).unwrap();
         }
         assert_eq!(rows, 2, "one key with its row");
     }
@@ -340,7 +340,7 @@ fn a_watch_survives_the_installation_of_a_snapshot_that_still_has_its_history() 
     let mut leader = Node::new();
     put_many(&mut leader, b"a", 10);
     node.store.clear().unwrap();
-    let mut batch = metcd::storage::store::WriteBatch::default();
+    let mut batch = metcd_core::kv_store::WriteBatch::default();
     leader
         .records()
         .into_iter()
@@ -388,7 +388,7 @@ fn reads_fail_during_snapshot_installation() {
     node.store.clear().unwrap();
     assert_unread();
     for some in records.chunks(500) {
-        let mut batch = metcd::storage::store::WriteBatch::default();
+        let mut batch = metcd_core::kv_store::WriteBatch::default();
         some.iter()
             .for_each(|record| batch.put(record.table, record.key.clone(), record.value.clone()));
         node.store.write(batch).unwrap();
@@ -428,7 +428,7 @@ async fn concurrent_watchers_see_every_revision_once() {
     const ENTRIES: u64 = 300;
     let mut node = Node::new();
     let last = 1 + ENTRIES * 5;
-    let follow = |mut watcher: metcd::state::watch::Watcher| async move {
+    let follow = |mut watcher: metcd_core::state::watch::Watcher| async move {
         let mut seen = Vec::new();
         while seen.last() != Some(&last) {
             // Dropping the future at any point loses nothing.
@@ -500,7 +500,7 @@ fn watchers_at_different_positions_converge() {
 /// A watch that reads the index must find the same events as a scan, also if a revision changes a key several times.
 #[test]
 fn narrow_watches_equal_a_selection_from_all_events() {
-    use metcd::state::command::{DeleteRange, Txn, TxnOp, TxnOpBody};
+    use metcd_core::state::command::{DeleteRange, Txn, TxnOp, TxnOpBody};
     use rand::{RngExt as _, SeedableRng as _};
     let key = |n: u32| format!("{n:04}").into_bytes();
     let range = |start, length| KeySpan {

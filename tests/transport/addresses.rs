@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use metcd::replication::transport::{Identity, Peer, Transport};
-use metcd::tls::Security;
 use metcd_harness::nowhere;
+use metcd_server::tls::Security;
+use metcd_server::transport::{Identity, Peer, Transport};
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use metcd::replication::transport::{MEMBER_REMOVED, Peer, PeerRejection, Transport};
 use metcd_harness::nowhere;
+use metcd_server::transport::{MEMBER_REMOVED, Peer, PeerRejection, Transport};
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 

@@ -15,12 +15,13 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use metcd::listener::{Acceptor, ServeLimits, serve_with};
-use metcd::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
-use metcd::replication::transport::{
-    Busy, Identity, Peer, PeerEvents, PeerRejection, PeerServer, PeerService, SenderIdentity, SnapshotSource, Transport, TransportLimits,
+use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
+use metcd_core::sender::TransportLimits;
+use metcd_server::listener::{Acceptor, ServeLimits, serve};
+use metcd_server::tls::Security;
+use metcd_server::transport::{
+    Busy, Identity, Peer, PeerEvents, PeerRejection, PeerServer, PeerService, SenderIdentity, SnapshotSource, Transport,
 };
-use metcd::tls::Security;
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, Message, MessageType};
 use tokio::{net::TcpListener, sync::oneshot, task::JoinHandle};
@@ -218,7 +219,7 @@ impl Node {
         let recorder = Arc::new(Recorder::new(id));
         let (stop, stopped) = oneshot::channel::<()>();
         let server = PeerServer::new(recorder.clone(), identity(id), limits, transport);
-        let task = tokio::spawn(serve_with(
+        let task = tokio::spawn(serve(
             listener,
             tls,
             server,
@@ -343,7 +344,7 @@ pub async fn in_time<T>(future: impl Future<Output = T>) -> T {
 
 /// Returns a plain HTTP client.
 pub fn client() -> reqwest::Client {
-    let plain = metcd::tls::no_server_config();
+    let plain = metcd_server::tls::no_server_config();
     let client = reqwest::Client::builder().tls_backend_preconfigured(plain).no_proxy().build();
     client.expect("a client")
 }

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use metcd::replication::replica::{LeaderError, LeaderRequest};
-use metcd::replication::transport::{Peer, Transport, TransportLimits};
+use metcd_core::replica::{LeaderError, LeaderRequest};
+use metcd_core::sender::TransportLimits;
 use metcd_harness::nowhere;
+use metcd_server::transport::{Peer, Transport};
 use raft::eraftpb::{Message, MessageType};
 
 use crate::duplex::{check_arrival, duplex_batches, keep_busy};

@@ -15,16 +15,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use harness::*;
-use metcd::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
-use metcd::replication::transport::{FetchError, Identity, MEMBER_REMOVED, Peer, PeerRejection, Transport, TransportLimits};
-use metcd::tls::Security;
+use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
+use metcd_core::sender::TransportLimits;
 use metcd_harness::{free_ports, nowhere};
+use metcd_server::tls::Security;
+use metcd_server::transport::{FetchError, Identity, MEMBER_REMOVED, Peer, PeerRejection, Transport};
 use raft::eraftpb::{Message, MessageType};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
 };
+
+use harness::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_of_any_size_arrive_in_order() {

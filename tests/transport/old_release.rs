@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use axum::Router;
 use axum::routing::post;
-use metcd::replication::transport::{MEMBER_REMOVED, Peer, PeerRejection};
+use metcd_server::transport::{MEMBER_REMOVED, Peer, PeerRejection};
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use metcd::replication::transport::Peer;
 use metcd_harness::{free_ports, nowhere};
+use metcd_server::transport::Peer;
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use metcd::listener::Acceptor;
-use metcd::replication::transport::Peer;
-use metcd::tls::{Gauge, PeerKeys, PeerSecret, Security};
+use metcd_server::listener::Acceptor;
+use metcd_server::tls::{Gauge, PeerKeys, PeerSecret, Security};
+use metcd_server::transport::Peer;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};

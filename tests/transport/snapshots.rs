@@ -5,7 +5,8 @@ use std::{
     time::Duration,
 };
 
-use metcd::replication::transport::{SnapshotSource, TransportLimits};
+use metcd_core::sender::TransportLimits;
+use metcd_server::transport::SnapshotSource;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,

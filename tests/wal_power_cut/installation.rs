@@ -6,13 +6,13 @@ use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use metcd::config::{self, Sources};
-use metcd::datadir::DataDir;
-use metcd::recovery::{self, RecoveredMember};
-use metcd::snapshot::{files, write_file};
-use metcd::state::command::{Body, Command, EntryPayload, FEATURE_LEVEL, MemberRecord, Put, Stamp};
-use metcd::state::{Record, State, level};
-use metcd::storage::store::MemoryStore;
+use metcd_core::kv_store::MemoryStore;
+use metcd_core::state::command::{Body, Command, EntryPayload, FEATURE_LEVEL, MemberRecord, Put, Stamp};
+use metcd_core::state::{Record, State, level};
+use metcd_server::config::{self, Sources};
+use metcd_server::datadir::DataDir;
+use metcd_server::recovery::{self, RecoveredMember};
+use metcd_storage::snapshot::{files, write_file};
 use prost::Message as _;
 use raft::eraftpb::Entry;
 

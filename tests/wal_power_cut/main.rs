@@ -43,9 +43,9 @@ mod installation;
 mod store;
 mod workload;
 
-use disk::{Disk, EXT4, Mounted};
+use metcd_core::testing::random::Random;
 
-use metcd::testing::random::Random;
+use disk::{Disk, EXT4, Mounted};
 
 const DISK_BYTES: u64 = 320 * 1024 * 1024;
 /// Disk size for three members.
@@ -492,7 +492,7 @@ fn survives_kills(engine: &str, why: &str) {
             term,
             ..Default::default()
         };
-        wal.append(&metcd::storage::wal::WalBatch {
+        wal.append(&metcd_core::wal::WalBatch {
             entries: Vec::new(),
             hard_state: Some(hard_state),
         })

@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeMap, io::Write, ops::Bound, ops::ControlFlow, path::Path, sync::Arc, time::Duration};
 
-use metcd::config::StoreBackend;
-use metcd::storage::store::{self, KvStore, Order, StoreError, Table, WriteBatch};
+use metcd_core::kv_store::{KvStore, Order, StoreError, Table, WriteBatch};
+use metcd_storage::store::{self, StoreBackend};
 
 use super::Random;
 

@@ -3,8 +3,8 @@
 use std::{collections::VecDeque, io::Write, path::Path};
 
 use bytes::Bytes;
-use metcd::config::WalEngine;
-use metcd::storage::wal::{self, LogStart, Wal, WalBatch, WalError};
+use metcd_core::wal::{LogStart, Wal, WalBatch, WalError};
+use metcd_storage::wal::{self, WalEngine};
 use raft::eraftpb::{Entry, HardState};
 
 use super::Random;

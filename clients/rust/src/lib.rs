@@ -67,6 +67,7 @@
 //! `p521` adds certificates with the curve P-521, or with ECDSA and SHA-512. It is disabled by default, because it lengthens the build.
 
 // Set here instead of in Cargo.toml, so that tests can use `unwrap` and `expect`.
+#![warn(missing_docs)]
 #![cfg_attr(not(test), warn(clippy::expect_used, clippy::unwrap_used))]
 
 mod auth;

@@ -7,6 +7,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
+use metcd_client::v1::{self, set_bytes};
+use metcd_client::{Client, ClientError, NewToken, Role, Token, User};
+use metcd_core::state::command::KeySpan;
 use serde_json::{Value, json};
 
 use super::password;
@@ -15,16 +18,13 @@ use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{self, Format, argument, hint, warn};
 use crate::cli::keys::consent;
 use crate::cli::{CliError, print};
-use crate::client::{Client, ClientError, NewToken, Role, Token, User};
-use crate::state::command::KeySpan;
-use crate::v1::{self, set_bytes};
 
 /// Name of the administrator role and of the first administrator.
 const ROOT: &str = "root";
 
 /// `metcd auth …`
 #[derive(Debug, Subcommand)]
-pub enum AuthCommand {
+pub(crate) enum AuthCommand {
     /// Enable authentication. Creates the user `root` and prints its token once.
     #[command(after_help = "Example:\n  metcd auth enable")]
     Enable,
@@ -49,7 +49,7 @@ pub enum AuthCommand {
 
 /// `metcd user …`
 #[derive(Debug, Subcommand)]
-pub enum UserCommand {
+pub(crate) enum UserCommand {
     /// List the users with their roles.
     #[command(after_help = "Example:\n  metcd user list --output table")]
     List,
@@ -115,7 +115,7 @@ impl UserCommand {
 
 /// `metcd role …`
 #[derive(Debug, Subcommand)]
-pub enum RoleCommand {
+pub(crate) enum RoleCommand {
     /// List the roles with their permissions.
     #[command(after_help = "Example:\n  metcd role list --output table")]
     List,
@@ -159,7 +159,7 @@ pub enum RoleCommand {
 
 /// `metcd token …`
 #[derive(Debug, Subcommand)]
-pub enum TokenCommand {
+pub(crate) enum TokenCommand {
     /// List your tokens. Administrators see the tokens of all users.
     #[command(after_help = "Example:\n  metcd token list --output table")]
     List,
@@ -185,7 +185,7 @@ pub enum TokenCommand {
 
 /// [`v1::Access`] as an argument. The client crate does not depend on clap.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-pub enum Access {
+pub(crate) enum Access {
     /// Get, list and watch.
     Read,
     /// Put and delete.
@@ -207,7 +207,7 @@ fn permission(access: Access, mut keys: Value) -> Value {
 
 /// The key or prefix of a permission.
 #[derive(Debug, Args)]
-pub struct KeysArgs {
+pub(crate) struct KeysArgs {
     /// The key.
     key: Option<OsString>,
     #[command(flatten)]

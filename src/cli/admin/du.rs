@@ -6,17 +6,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use metcd_client::v1::usage::{Amount, Usage, UsageQuery};
+use metcd_client::{ClientError, Range};
+use metcd_core::state::usage::{self, UsageTally};
+use metcd_server::api::{usage_query, usage_response};
+use metcd_storage::snapshot::etcd::{EtcdFile, Import, is_etcd_file};
+use metcd_storage::snapshot::{SnapshotError, open_reader};
 
 use crate::cli::CliError;
 use crate::cli::backup::offline::{SnapshotInput, unusable, unusable_etcd_file};
 use crate::cli::client::Session;
 use crate::cli::client::args::{PrefixFlag, bytes, warn_of_unmatched_wildcard};
 use crate::cli::io::output::{self, Format, Table, size, visible};
-use crate::client::{ClientError, Range};
-use crate::snapshot::etcd::{EtcdFile, Import, is_etcd_file};
-use crate::snapshot::{SnapshotError, open_reader};
-use crate::state::usage::{UsageQuery, UsageTally};
-use crate::v1::usage::{Amount, Usage};
 
 /// Default time limit. The scan of a large store on disk takes longer than other requests.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -58,7 +59,7 @@ impl Grouping {
     after_help = "Examples:\n  metcd du\n  metcd du /registry/ --depth 2\n  metcd du /registry/ --snapshot etcd.db\n\n\
                         Each version counts as its key, its value and 64 bytes, as for limits.max_store_bytes."
 )]
-pub struct DuArgs {
+pub(crate) struct DuArgs {
     #[command(flatten)]
     grouping: Grouping,
     /// Number of levels below the prefix.
@@ -115,16 +116,17 @@ pub(in crate::cli) async fn of_cluster(session: &Session, query: &UsageQuery) ->
 }
 
 fn of_file(file: &Path, query: UsageQuery) -> Result<Usage, CliError> {
+    let query = usage_query(query);
     let input = SnapshotInput::open(file)?;
     if !is_etcd_file(&input.path) {
         return of_snapshot(&input.path, query).map_err(|error| unusable(&input, &error));
     }
     let import = EtcdFile::open(&input.path).and_then(|file| Import::read(file, &std::env::temp_dir()));
     let usage = import.and_then(|import| import.usage(query, &std::env::temp_dir()));
-    Ok(usage.map_err(|error| unusable_etcd_file(&input, &error))?.into())
+    usage.map(usage_response).map_err(|error| unusable_etcd_file(&input, &error))
 }
 
-fn of_snapshot(path: &Path, query: UsageQuery) -> Result<Usage, SnapshotError> {
+fn of_snapshot(path: &Path, query: usage::UsageQuery) -> Result<Usage, SnapshotError> {
     let mut reader = open_reader(path)?;
     let mut tally = UsageTally::new(query, reader.meta().revision, reader.meta().compacted_revision);
     while let Some(records) = reader.next_records()? {
@@ -132,5 +134,5 @@ fn of_snapshot(path: &Path, query: UsageQuery) -> Result<Usage, SnapshotError> {
             tally.note(record.table, &record.key, &record.value)?;
         }
     }
-    Ok(tally.finish().into())
+    Ok(usage_response(tally.finish()))
 }

@@ -1,16 +1,16 @@
 //! `member …` and `leader …`.
 
 use clap::{Args, Subcommand};
+use metcd_client::v1::{AddedMember, Membership, UpdateMember};
+use metcd_client::{ClientError, Leader, Member, NewMember, peer_spelled_out, spelled_out};
 
 use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{self, Format, Table};
 use crate::cli::{CliError, print};
-use crate::client::{ClientError, Leader, Member, NewMember, peer_spelled_out, spelled_out};
-use crate::v1::{AddedMember, Membership, UpdateMember};
 
 /// `metcd member …`
 #[derive(Debug, Subcommand)]
-pub enum MemberCommand {
+pub(crate) enum MemberCommand {
     /// List the members.
     #[command(after_help = "Example:\n  metcd member list --output table")]
     List,
@@ -32,7 +32,7 @@ pub enum MemberCommand {
 
 /// `metcd leader …`
 #[derive(Debug, Subcommand)]
-pub enum LeaderCommand {
+pub(crate) enum LeaderCommand {
     /// Print the ID of the leader.
     #[command(after_help = "Example:\n  metcd leader show")]
     Show,
@@ -50,7 +50,7 @@ pub enum LeaderCommand {
     after_help = "Examples:\n  metcd member add http://127.0.0.1:6380\n  metcd member add http://127.0.0.1:6380 --id 4 --name node4 --learner\n\n\
                   The command prints how to start the new member. A member that starts with --join does not need this command."
 )]
-pub struct AddArgs {
+pub(crate) struct AddArgs {
     #[command(flatten)]
     address: Address,
     /// ID of the new member [default: assigned by the cluster].
@@ -95,7 +95,7 @@ struct Described {
 /// `metcd member remove`
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  metcd member remove 3")]
-pub struct RemoveArgs {
+pub(crate) struct RemoveArgs {
     /// Member ID.
     id: u64,
     /// Remove even if the remaining members have no healthy quorum.
@@ -106,7 +106,7 @@ pub struct RemoveArgs {
 /// `metcd member update`
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd member update 3 --peer-url http://10.0.0.3:3380\n  metcd member update 3 --name alpha")]
-pub struct UpdateArgs {
+pub(crate) struct UpdateArgs {
     /// Member ID.
     id: u64,
     /// Peer URL of the member.
@@ -121,7 +121,7 @@ pub struct UpdateArgs {
 #[command(after_help = "Example:\n  metcd member replace 2 http://127.0.0.1:6380 --id 4")]
 // clap would list the required argument group first.
 #[command(override_usage = "metcd member replace [OPTIONS] <REMOVE> <PEER_URL|--peer-url <URL>>")]
-pub struct ReplaceArgs {
+pub(crate) struct ReplaceArgs {
     /// ID of the member to remove.
     remove: u64,
     #[command(flatten)]

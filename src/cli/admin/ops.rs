@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::future::join_all;
+use metcd_client::v1::usage::Usage;
+use metcd_client::{Client, ClientError, Health, Impairment, MemberDetail, Shortage, Status};
+use metcd_core::resources::{NEARLY_FULL_PERCENT, StoreWarning};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -12,9 +15,6 @@ use super::quorum::{self, Observed, Verdict};
 use crate::cli::CliError;
 use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{self, Format, Table, age, size};
-use crate::client::{Client, ClientError, Health, Impairment, MemberDetail, Shortage, Status};
-use crate::resources::{NEARLY_FULL_PERCENT, StoreWarning};
-use crate::v1::usage::Usage;
 
 /// Default time after which a member is shown as unreachable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,7 +31,7 @@ const PINNED: &str = "--local reads only the local member: use --endpoints for d
 Examples:
   metcd health --timeout 2s && echo fine
   metcd health --live --local               # liveness check in a container")]
-pub struct HealthArgs {
+pub(crate) struct HealthArgs {
     /// Liveness check: the process responds.
     #[arg(long, conflicts_with = "ready")]
     live: bool,
@@ -47,7 +47,7 @@ pub struct HealthArgs {
                   compaction keeps the current values. A restore from the history cannot undo earlier changes afterwards.",
     group(clap::ArgGroup::new("extent").args(["revision", "all"]).required(true))
 )]
-pub struct CompactArgs {
+pub(crate) struct CompactArgs {
     /// Oldest revision to keep.
     revision: Option<u64>,
     /// Delete the history up to the current revision.
@@ -58,7 +58,7 @@ pub struct CompactArgs {
 /// `metcd hash`
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  for n in 3379 4379 5379; do metcd hash --revision 12000 --endpoints http://127.0.0.1:$n; done")]
-pub struct HashArgs {
+pub(crate) struct HashArgs {
     /// Revision to hash [default: the current revision].
     #[arg(long, value_name = "N")]
     revision: Option<u64>,
@@ -121,7 +121,7 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
             return Err(error.clone().into());
         }
         let reasons: Vec<String> = seen.iter().map(|seen| reason(&seen.status)).collect();
-        if reasons.iter().any(|reason| reason.contains(crate::tls::TLS_FAILED)) {
+        if reasons.iter().any(|reason| reason.contains(metcd_server::tls::TLS_FAILED)) {
             return Err(ClientError::Unreachable(reasons.join("; ")).into());
         }
         return Err(CliError::Failed(format!(
@@ -396,7 +396,7 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
 
 /// Takes the health of peers from the local member, because the pinned certificate cannot verify them.
 async fn ask_about_unverified(client: &Client, seen: &mut [MemberRow], timeout: Duration) {
-    let is_unverified = |seen: &&mut MemberRow| seen.known.is_some() && reason(&seen.status).contains(crate::tls::TLS_FAILED);
+    let is_unverified = |seen: &&mut MemberRow| seen.known.is_some() && reason(&seen.status).contains(metcd_server::tls::TLS_FAILED);
     let unverified: Vec<&mut MemberRow> = seen.iter_mut().filter(is_unverified).collect();
     if unverified.is_empty() {
         return;

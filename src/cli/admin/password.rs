@@ -3,6 +3,8 @@
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Stdin};
 use std::sync::LazyLock;
 
+use metcd_client::text::{BOM, TextReader};
+use metcd_client::{ClientError, User};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -10,8 +12,6 @@ use super::auth::{say, show_new};
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::io::output::visible;
-use crate::client::{ClientError, User};
-use crate::text::{BOM, TextReader};
 
 type Lines = BufReader<TextReader<BufReader<Stdin>>>;
 

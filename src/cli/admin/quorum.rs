@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use metcd_client::{Client, MemberDetail};
 use serde::Serialize;
-
-use crate::client::{Client, MemberDetail};
 
 /// Covers the round trips among the members for a linearizable read, also between continents.
 const CONFIRMATION: Duration = Duration::from_millis(500);

@@ -3,6 +3,9 @@
 use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
+use metcd_client::v1::set_bytes;
+use metcd_client::v1::usage::Name;
+use metcd_server::config::units::parse_size;
 use serde_json::json;
 
 use crate::cli::CliError;
@@ -10,13 +13,10 @@ use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, warn_of_wildcard};
 use crate::cli::io::output::{self, Format, Table, size, visible};
 use crate::cli::keys::consent;
-use crate::config::units::parse_size;
-use crate::v1::set_bytes;
-use crate::v1::usage::Name;
 
 /// `metcd quota …`
 #[derive(Debug, Subcommand)]
-pub enum QuotaCommand {
+pub(crate) enum QuotaCommand {
     /// Limit the size of the keys and the history of a prefix.
     #[command(
         after_help = "Examples:\n  metcd quota set /registry/ 1GiB --per-child\n  metcd quota set /registry/events/ 2GiB\n\n\
@@ -50,7 +50,7 @@ pub enum QuotaCommand {
 
 /// Identifies a quota.
 #[derive(Debug, Args)]
-pub struct QuotaName {
+pub(crate) struct QuotaName {
     /// Key prefix. '' selects every key.
     prefix: OsString,
     /// The limit applies to each child of the prefix, up to the next /.

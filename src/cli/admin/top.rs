@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use futures_util::future::join_all;
+use metcd_client::ClientError;
+use metcd_client::v1::usage::{Load, Name, Top, TopEntry, UsageQuery};
 
 use super::du::Grouping;
 use super::ops;
@@ -13,9 +15,6 @@ use crate::cli::client::Session;
 use crate::cli::client::args::duration;
 use crate::cli::io::output::{self, Format, Table, size, visible};
 use crate::cli::{CliError, print};
-use crate::client::ClientError;
-use crate::state::usage::UsageQuery;
-use crate::v1::usage::{Load, Name, Top, TopEntry};
 
 /// Minimum number of entries per member. An entry that is busy in the sum can be far down in the list of each member.
 const PER_MEMBER: u64 = 200;
@@ -29,7 +28,7 @@ const PER_MEMBER: u64 = 200;
                         Failed writes count too, but watch events and lease renewals do not. A transaction counts the writes of both \
                         branches, or otherwise its gets. A range counts once, at its start."
 )]
-pub struct TopArgs {
+pub(crate) struct TopArgs {
     #[command(flatten)]
     grouping: Grouping,
     /// Number of levels of the listed prefixes.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use metcd_server::backup::BackupError;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::backup::BackupError;
 use crate::cli::CliError;
 
 /// Turns the first SIGINT or SIGTERM into an error, so that the temporary copy of the data is deleted. A second signal terminates the process.

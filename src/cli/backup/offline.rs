@@ -3,19 +3,19 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use metcd_server::config::{self, Flag, FlagValue, Sources};
+use metcd_server::datadir::DataDir;
+use metcd_server::recovery::{self, RecoveryError, Restored};
+use metcd_storage::snapshot::etcd::{EtcdFileError, is_etcd_file};
+use metcd_storage::snapshot::{SnapshotError, verify_file};
 
 use super::online::args::{OnlineArgs, excludes_directory, requires_prefix};
 use crate::cli::io::foreign::{self, Foreign};
 use crate::cli::io::output::warn;
 use crate::cli::serve::ConfigArgs;
 use crate::cli::{CliError, print};
-use crate::config::{self, Flag, FlagValue, Sources};
-use crate::datadir::DataDir;
-use crate::recovery::{self, RecoveryError, Restored};
-use crate::snapshot::etcd::{EtcdFileError, is_etcd_file};
-use crate::snapshot::{SnapshotError, verify_file};
 
-pub use super::spool::SnapshotInput;
+pub(crate) use super::spool::SnapshotInput;
 
 /// `metcd snapshot restore`
 #[derive(Debug, Args)]
@@ -34,7 +34,7 @@ pub use super::spool::SnapshotInput;
 #[command(mut_arg("dry_run", requires_prefix), mut_arg("prefix", excludes_directory))]
 #[command(mut_arg("revision", requires_prefix), mut_arg("at", requires_prefix))]
 #[allow(clippy::duplicated_attributes, reason = "each `mut_arg` changes another argument")]
-pub struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     /// A snapshot of metcd or etcd, the data directory of a stopped etcd, or - for standard input.
     pub(in crate::cli) file: PathBuf,
     #[command(flatten)]
@@ -52,7 +52,7 @@ pub struct RestoreArgs {
     after_help = "Example:\n  metcd recover --data-dir metcd-data --force-new-cluster\n\nUse this command only after permanent quorum loss. Keep \
  all other members stopped, then add them with --join and empty data directories. Writes that did not reach this member are lost."
 )]
-pub struct RecoverArgs {
+pub(crate) struct RecoverArgs {
     /// Data directory of the surviving member, which must be stopped.
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
@@ -104,7 +104,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<NewDirectory, CliError> {
 }
 
 /// Prints the warnings and notes of a restore. `has_old_tokens` is set if the tokens of the backup were restored.
-pub fn report_effects(restored: &Restored, config: &config::Config, has_old_tokens: bool) {
+pub(crate) fn report_effects(restored: &Restored, config: &config::Config, has_old_tokens: bool) {
     restored.warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
     if restored.is_auth_enabled && has_old_tokens {
         warn(
@@ -123,7 +123,7 @@ pub fn report_effects(restored: &Restored, config: &config::Config, has_old_toke
 }
 
 /// Describes an unusable snapshot file and the remedy.
-pub fn unusable(input: &SnapshotInput, error: &SnapshotError) -> CliError {
+pub(crate) fn unusable(input: &SnapshotInput, error: &SnapshotError) -> CliError {
     if let SnapshotError::Corrupt(_) = error
         && let Some(Foreign { what, way }) = foreign::recognise_file(&input.path)
     {
@@ -139,12 +139,12 @@ pub fn unusable(input: &SnapshotInput, error: &SnapshotError) -> CliError {
 }
 
 /// Describes an unusable file of etcd and the remedy.
-pub fn unusable_etcd_file(input: &SnapshotInput, error: &EtcdFileError) -> CliError {
+pub(crate) fn unusable_etcd_file(input: &SnapshotInput, error: &EtcdFileError) -> CliError {
     CliError::Failed(format!("{}: {error}", input.name))
 }
 
 /// Turns the surviving member into a new single-member cluster.
-pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
+pub(crate) fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     let data_dir = config::find_home(&args.data_dir).map_err(CliError::Usage)?;
     if !args.force_new_cluster {
         return Err(CliError::usage(
@@ -173,7 +173,7 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
 }
 
 /// Describes the new cluster.
-pub fn described(restored: &Restored) -> String {
+pub(crate) fn described(restored: &Restored) -> String {
     let (id, revision) = (restored.cluster_id, restored.revision);
     match restored.is_single {
         true => format!("the new cluster {id:016x}, at revision {revision}"),

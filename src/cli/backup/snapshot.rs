@@ -5,6 +5,11 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
+use metcd_client::ByteStream;
+use metcd_storage::disk::{GradualWriter, ensure_space, parent_of};
+use metcd_storage::progress::Progress;
+use metcd_storage::snapshot::etcd::{EtcdFile, Import, is_etcd_file};
+use metcd_storage::snapshot::{SnapshotMeta, tally_file, verify_checksums};
 
 use super::offline::{self, SnapshotInput};
 use crate::cli::CliError;
@@ -13,15 +18,10 @@ use crate::cli::export::{Unit, progress};
 use crate::cli::io::atomic_file::AtomicFile;
 use crate::cli::io::output::{self, Format};
 use crate::cli::io::process::unless_interrupted;
-use crate::client::ByteStream;
-use crate::snapshot::etcd::{EtcdFile, Import, is_etcd_file};
-use crate::snapshot::{SnapshotMeta, tally_file, verify_checksums};
-use crate::storage::disk::{GradualWriter, ensure_space, parent_of};
-use crate::telemetry::Progress;
 
 /// `metcd snapshot …`
 #[derive(Debug, Subcommand)]
-pub enum SnapshotCommand {
+pub(crate) enum SnapshotCommand {
     /// Save a consistent backup of the store.
     Save(SaveArgs),
     /// Verify a backup and show its metadata.
@@ -37,7 +37,7 @@ pub enum SnapshotCommand {
 /// `metcd snapshot save`
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  metcd snapshot save backup-$(date +%F).snap")]
-pub struct SaveArgs {
+pub(crate) struct SaveArgs {
     /// Output file, written atomically.
     file: PathBuf,
 }

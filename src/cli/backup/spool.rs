@@ -5,11 +5,11 @@ use std::io::{self, BufReader, IsTerminal as _, Read, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::{Path, PathBuf};
 
+use metcd_storage::snapshot::etcd::bbolt::Database;
+use metcd_storage::snapshot::{self, SnapshotError, SnapshotReader};
 use tempfile::{NamedTempFile, TempPath};
 
 use crate::cli::CliError;
-use crate::snapshot::etcd::bbolt::Database;
-use crate::snapshot::{self, SnapshotError, SnapshotReader};
 
 /// Enough input to recognize another file format, and to read both meta pages of a bbolt file.
 const SAMPLE_BYTES: u64 = 128 << 10;
@@ -17,7 +17,7 @@ const SAMPLE_BYTES: u64 = 128 << 10;
 const TAIL_BYTES: u64 = 32 << 20;
 
 /// A snapshot argument of a command.
-pub struct SnapshotInput {
+pub(crate) struct SnapshotInput {
     /// The argument, for messages.
     pub name: String,
     /// A path that can be opened repeatedly while this value exists.
@@ -51,7 +51,7 @@ impl TemporaryCopy {
 
 impl SnapshotInput {
     /// Uses a regular file directly. Copies standard input (`-`), pipes and devices to a temporary file.
-    pub fn open(file: &Path) -> Result<SnapshotInput, CliError> {
+    pub(crate) fn open(file: &Path) -> Result<SnapshotInput, CliError> {
         let is_stdin = file == Path::new("-") && !file.exists();
         let name = if is_stdin {
             "standard input".to_owned()

@@ -13,7 +13,7 @@ use crate::cli::client::args::{duration, duration_or_none, size};
                         metcd bench mixed --reads 90 --rate 5000\n  metcd bench watch --watchers 100 --rate 200\n  \
                         metcd bench put --endpoints http://127.0.0.1:8080/kv    # any server with PUT and GET of a path"
 )]
-pub enum BenchCommand {
+pub(crate) enum BenchCommand {
     /// Measure writes.
     #[command(after_help = "Example:\n  metcd bench put --connections 64 --value-size 512 --duration 30s")]
     Put(LoadArgs),
@@ -36,7 +36,7 @@ pub enum BenchCommand {
 
 /// Options of `bench put`, `bench get` and `bench mixed`.
 #[derive(Debug, Clone, Args)]
-pub struct LoadArgs {
+pub(crate) struct LoadArgs {
     /// Number of connections, distributed over the endpoints. Each has one request in flight.
     #[arg(short, long, default_value_t = 16, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(super) connections: u32,
@@ -92,7 +92,7 @@ pub(super) enum Choice {
 
 /// `metcd bench watch`
 #[derive(Debug, Clone, Args)]
-pub struct WatchArgs {
+pub(crate) struct WatchArgs {
     /// Number of watchers, each with its own connection.
     #[arg(short, long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(super) watchers: u32,

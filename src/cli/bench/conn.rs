@@ -3,9 +3,8 @@
 
 use std::io;
 
+use metcd_server::tls::Socket;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-
-use crate::tls::Socket;
 
 const MAX_HEADERS: usize = 64;
 /// Maximum size of the status line and headers of a response.

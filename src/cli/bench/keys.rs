@@ -1,6 +1,6 @@
 //! Fast key generation with a uniform or Zipf distribution.
 
-use crate::testing::random::Random;
+use metcd_core::testing::random::Random;
 
 #[derive(Debug, Clone)]
 pub(super) enum Distribution {

@@ -11,6 +11,10 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use http::Uri;
+use metcd_client::Trust;
+use metcd_client::socket_url::SocketUrl;
+use metcd_core::testing::random::Random;
+use metcd_server::tls::secure;
 use tokio::net::TcpStream;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, sleep_until};
@@ -21,9 +25,6 @@ use super::keys::{Distribution, push_key};
 use super::report::{Kind, Tally};
 use crate::cli::CliError;
 use crate::cli::io::process::interrupted;
-use crate::socket_url::SocketUrl;
-use crate::testing::random::Random;
-use crate::tls::{Trust, secure};
 
 /// Delay before reconnecting.
 const PAUSE: Duration = Duration::from_millis(20);

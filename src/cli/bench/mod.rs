@@ -15,7 +15,11 @@ use std::time::{Duration, Instant};
 use http::Uri;
 use indicatif::ProgressBar;
 
-pub use args::BenchCommand;
+pub(crate) use args::BenchCommand;
+
+use metcd_client::Trust;
+use metcd_client::member_url::without_password;
+use metcd_client::socket_url::SocketUrl;
 
 use self::args::{Choice, LoadArgs, WatchArgs};
 use self::keys::{Distribution, Zipf};
@@ -24,9 +28,6 @@ use self::report::Tally;
 use super::client::{ClientArgs, runtime};
 use super::io::output::{self, Format, bold};
 use super::{CliError, print};
-use crate::member_url::without_password;
-use crate::socket_url::SocketUrl;
-use crate::tls::Trust;
 
 /// Refresh interval of the progress bar.
 const DRAWN_EVERY: Duration = Duration::from_millis(200);

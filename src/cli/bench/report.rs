@@ -5,11 +5,11 @@ use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use metcd_client::text::escape::visible;
 use serde_json::{Value, json};
 
 use crate::cli::io::output::Table;
 use crate::cli::{CliError, print};
-use crate::text::escape::visible;
 
 /// The measured operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,6 +7,8 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use metcd_client::Client;
+use metcd_client::watch::{Message, WatchOptions};
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout};
@@ -15,8 +17,6 @@ use super::args::WatchArgs;
 use super::report::{Kind, Tally};
 use crate::cli::CliError;
 use crate::cli::io::process::interrupted;
-use crate::client::Client;
-use crate::client::watch::{Message, WatchOptions};
 
 /// Time limit for the watchers to receive the last event.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -134,7 +134,7 @@ async fn put(client: Client, key: String, value: Vec<u8>, from: Instant, tally: 
 }
 
 async fn follow(
-    mut watch: crate::client::watch::Watch,
+    mut watch: metcd_client::watch::Watch,
     tally: Arc<Mutex<Tally>>,
     start: Instant,
     mut stopped: oneshot::Receiver<u64>,
@@ -167,7 +167,7 @@ async fn follow(
 
 /// Deletes the benchmark key on a best-effort basis.
 pub(super) async fn clean_up(client: &Client, args: &WatchArgs) {
-    let deleted = client.delete(args.key.as_bytes(), crate::client::Condition::Always);
+    let deleted = client.delete(args.key.as_bytes(), metcd_client::Condition::Always);
     tokio::select! {
         _ = timeout(TIMEOUT, deleted) => {}
         _ = interrupted() => {}

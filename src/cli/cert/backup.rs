@@ -2,10 +2,11 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use metcd_server::config::{BackupLocation, BackupUrl};
+
 use super::ca::read;
 use super::{PRIVATE, failed, make_directory, secret_line, write_new};
 use crate::cli::CliError;
-use crate::config::{BackupLocation, BackupUrl};
 
 pub(super) const KEY_FILE: &str = "backup.key";
 

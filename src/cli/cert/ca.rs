@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use metcd_server::tls::{Authority, Issued};
+
 use super::{PRIVATE, PUBLIC, failed, write_new};
 use crate::cli::CliError;
-use crate::tls::{Authority, Issued};
 
 /// Loads the CA of the directory, or creates it.
 pub(super) fn authority(dir: &Path) -> Result<Authority, CliError> {
@@ -24,5 +25,5 @@ pub(super) fn authority(dir: &Path) -> Result<Authority, CliError> {
 }
 
 pub(super) fn read(path: &Path) -> Result<String, CliError> {
-    crate::text::read_file(path).map_err(|error| failed(path, error))
+    metcd_client::text::read_file(path).map_err(|error| failed(path, error))
 }

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use metcd_server::tls::Authority;
 
 use super::ca::{authority, read};
 use super::{PRIVATE, PUBLIC, failed, make_directory, replace, write_new};
 use crate::cli::io::output::argument;
 use crate::cli::{CliError, print};
-use crate::tls::Authority;
 
 /// The upper bound of a common name in RFC 5280.
 const MAX_NAME_CHARS: usize = 64;
@@ -20,7 +20,7 @@ Example:
   metcd cert revoke secure secure/clients/alice/cert.pem
 
 Copy crl.pem to each member and set tls.client.crl. A running member loads a changed list within ten seconds.")]
-pub struct RevokeArgs {
+pub(crate) struct RevokeArgs {
     /// Directory with ca.pem and ca-key.pem. The revocation list is crl.pem in this directory.
     dir: PathBuf,
     /// The certificate to revoke.

@@ -12,14 +12,14 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use metcd_server::tls::PeerSecret;
 
 use super::client::ClientArgs;
 use super::{CliError, print};
-use crate::tls::PeerSecret;
 
 /// `metcd cert …`
 #[derive(Debug, Subcommand)]
-pub enum CertCommand {
+pub(crate) enum CertCommand {
     /// Create certificates, secrets and a configuration file for each member of a secure cluster, or a client certificate.
     New(new::NewArgs),
     /// Add a certificate to the revocation list of the CA.
@@ -45,7 +45,7 @@ pub enum CertCommand {
     },
 }
 
-pub fn run(client: &ClientArgs, command: &CertCommand) -> Result<(), CliError> {
+pub(crate) fn run(client: &ClientArgs, command: &CertCommand) -> Result<(), CliError> {
     match command {
         CertCommand::New(args) => new::run(args),
         CertCommand::Revoke(args) => client::revoke(args),

@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use http::Uri;
+use metcd_core::state::auth::first_token;
+use metcd_server::tls::time::now;
+use metcd_server::tls::{Authority, Issued, SERVER_DAYS, describe_pem};
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::ca::{authority, read};
 use super::{PRIVATE, PUBLIC, failed, make_directory, replace, secret_line, write_new};
 use crate::cli::io::output::warn;
 use crate::cli::{CliError, print};
-use crate::state::auth::first_token;
-use crate::tls::time::now;
-use crate::tls::{Authority, Issued, SERVER_DAYS, describe_pem};
 
 const DEFAULT_PEER_PORT: u16 = 3380;
 /// In the top directory this file contains the root token. In a member's directory it contains the hash of the token.
@@ -38,7 +38,7 @@ new files of a certificate within ten seconds.
 
 Without --data-dir, commands in other directories find the data through member1-data.toml, which the first start writes next to the \
 configuration, or in /var/lib/metcd with the package. A working directory that has data always uses that data.")]
-pub struct NewArgs {
+pub(crate) struct NewArgs {
     /// Output directory. If it already contains a cluster, the members are added to that cluster.
     dir: PathBuf,
     /// ID and peer URL of a member. Its client port is the peer port minus 1. Can be repeated.
@@ -342,7 +342,7 @@ fn configuration(member: &Member, data_dir: &str, new: &BTreeMap<u64, Member>, t
         )
     };
     let comment = match Path::new(data_dir).is_relative() {
-        true => crate::config::generated::FIRST_START_LINE,
+        true => metcd_server::config::generated::FIRST_START_LINE,
         false => "",
     };
     let data_dir = toml::Value::from(data_dir);

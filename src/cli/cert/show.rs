@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
+use metcd_server::tls::{Description, describe, describe_pem, presented_by};
 use serde_json::json;
 
 use super::failed;
 use crate::cli::client::{ClientArgs, runtime};
 use crate::cli::io::output::{self, Format};
 use crate::cli::{CliError, print};
-use crate::tls::{Description, describe, describe_pem, presented_by};
 
 pub(super) fn run(client: &ClientArgs, what: &str) -> Result<(), CliError> {
     let (chain, refused) = if what.contains("://") {

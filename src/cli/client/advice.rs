@@ -2,13 +2,13 @@
 
 use std::sync::OnceLock;
 
+use metcd_client::remedy::{self, Remedies};
+use metcd_client::{ClientError, Problem, Shortage as Reported};
+use metcd_core::resources::{Commands, Shortage};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::cli::io::steps;
-use crate::client::remedy::{self, Remedies};
-use crate::client::{ClientError, Problem, Shortage as Reported};
-use crate::resources::{Commands, Shortage};
 
 /// The flags of this process that select the cluster.
 static FLAGS: OnceLock<String> = OnceLock::new();
@@ -99,10 +99,9 @@ fn detail(problem: &Problem, commands: Commands<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
-    use crate::api::http::ops::responses;
+    use metcd_server::api::http::ops::responses;
+    use serde_json::json;
 
     fn shown(code: &str, detail: &str, shortage: Option<Reported>) -> String {
         let problem = json!({"status": 500, "code": code, "detail": detail, "shortage": shortage});

@@ -9,15 +9,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use metcd_client::member_url::MemberUrl;
+use metcd_client::{Client, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT, Range, Trust, spelled_out_as};
+use metcd_server::config::find_home;
+use metcd_server::config::units::{parse_size, read_duration_or_seconds};
 
 use super::{Session, local};
 use crate::cli::CliError;
 use crate::cli::io::output::{Format, argument, warn};
-use crate::client::{Client, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT, Range, spelled_out_as};
-use crate::config::find_home;
-use crate::config::units::{parse_size, read_duration_or_seconds};
-use crate::member_url::MemberUrl;
-use crate::tls::Trust;
 
 const ENDPOINTS_VARIABLE: &str = "METCD_ENDPOINTS";
 /// There is no flag for the token, because command lines are visible to other users.
@@ -32,11 +31,11 @@ const KEY_VARIABLE: &str = "METCD_CLIENT_KEY";
 const MISTAKEN_FOR_ENDPOINTS: [&str; 4] = ["METCD_URL", "METCD_ADDR", "METCD_HOST", "METCD_SERVER"];
 
 /// Help heading of [`ClientArgs`].
-pub const CLIENT_OPTIONS: &str = "Client options";
+pub(crate) const CLIENT_OPTIONS: &str = "Client options";
 
 /// Options of the client commands, accepted before or after the command name.
 #[derive(Debug, Clone, Default, Args)]
-pub struct ClientArgs {
+pub(crate) struct ClientArgs {
     /// Client URLs of the cluster, tried in order [env: METCD_ENDPOINTS] [default: http://127.0.0.1:3379].
     #[arg(long, global = true, value_name = "URL", value_delimiter = ',', help_heading = CLIENT_OPTIONS)]
     endpoints: Vec<String>,
@@ -104,7 +103,7 @@ impl ClientArgs {
     ///
     /// # Errors
     /// An option of `misleading` is set. The other options cause a warning.
-    pub fn check_elsewhere(&self, has_formats: bool, misleading: &[&str]) -> Result<(), CliError> {
+    pub(crate) fn check_elsewhere(&self, has_formats: bool, misleading: &[&str]) -> Result<(), CliError> {
         let given = [
             ("--endpoints", self.has_endpoints()),
             ("--cacert", self.cacert.is_some()),
@@ -239,7 +238,7 @@ impl ClientArgs {
     }
 
     /// Returns the TLS settings: the trusted certificates and the client certificate.
-    pub fn trust(&self) -> Result<Trust, CliError> {
+    pub(crate) fn trust(&self) -> Result<Trust, CliError> {
         let cert = file_or_variable(self.client_cert.as_ref(), CERT_VARIABLE);
         let (cert, key) = match (cert, file_or_variable(self.client_key.as_ref(), KEY_VARIABLE)) {
             (Some(cert), Some(key)) => (cert, key),
@@ -314,16 +313,19 @@ impl ClientArgs {
     /// The admin token of `--local` takes precedence, because `METCD_TOKEN` may have expired.
     fn constant_token(&self) -> Option<String> {
         let given = || std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.trim().is_empty());
-        self.token.clone().or_else(given).map(|token| crate::text::trim(&token).to_owned())
+        self.token
+            .clone()
+            .or_else(given)
+            .map(|token| metcd_client::text::trim(&token).to_owned())
     }
 
     /// Returns the time limit of a request, including retries.
-    pub fn timeout_or_default(&self) -> Duration {
+    pub(crate) fn timeout_or_default(&self) -> Duration {
         self.timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
     /// Returns the output format.
-    pub fn format(&self) -> Format {
+    pub(crate) fn format(&self) -> Format {
         self.output.unwrap_or(Format::Plain)
     }
 }
@@ -471,8 +473,8 @@ fn token_file() -> Option<PathBuf> {
 }
 
 fn read_token(file: &Path) -> Result<String, String> {
-    match crate::text::read_file(file) {
-        Ok(token) => Ok(crate::text::trim(&token).to_owned()),
+    match metcd_client::text::read_file(file) {
+        Ok(token) => Ok(metcd_client::text::trim(&token).to_owned()),
         Err(error) => Err(format!("cannot read {} ({TOKEN_FILE_VARIABLE}): {error}", file.display())),
     }
 }

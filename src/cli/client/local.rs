@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use metcd_server::config::{self, Sources};
+use metcd_server::datadir::address::LocalAddress;
+use metcd_server::datadir::{ADMIN_TOKEN, DataDir};
+
 use crate::cli::CliError;
-use crate::config::{self, Sources};
-use crate::datadir::address::LocalAddress;
-use crate::datadir::{ADMIN_TOKEN, DataDir};
 
 /// Path of the packaged configuration file.
 const INSTALLED: &str = "/etc/metcd/metcd.toml";
@@ -42,7 +43,7 @@ pub(in crate::cli) fn find(file: Option<&Path>) -> Result<Local, CliError> {
         }
     };
     let token_file = data_dir.join(ADMIN_TOKEN);
-    let token = crate::text::read_file(&token_file).map_err(|error| {
+    let token = metcd_client::text::read_file(&token_file).map_err(|error| {
         format!(
             "--local cannot read the admin token {} ({error}): run the command as the user of the server, in its working directory \
              or with --local=CONFIG",

@@ -7,8 +7,10 @@ mod session;
 
 use clap::Subcommand;
 
-pub use args::{CLIENT_OPTIONS, ClientArgs};
+pub(crate) use args::{CLIENT_OPTIONS, ClientArgs};
 pub(super) use session::{Session, runtime};
+
+use metcd_client::ClientError;
 
 use super::admin::{auth, du, member, ops, password, quota, top};
 use super::backup::snapshot::{self, SnapshotCommand};
@@ -16,11 +18,10 @@ use super::backup::{continuous, online};
 use super::io::process;
 use super::keys::{history, kv, lease, list, lock, txn, watch};
 use super::{CliError, bench, export, import, shell};
-use crate::client::ClientError;
 
 /// A client command.
 #[derive(Debug, Subcommand)]
-pub enum ClientCommand {
+pub(crate) enum ClientCommand {
     /// Set a key.
     Put(kv::PutArgs),
     /// Print the value of a key.
@@ -149,7 +150,7 @@ impl ClientCommand {
 ///
 /// # Errors
 /// The command failed. The error determines the exit code.
-pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
+pub(crate) fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
     let mut args = args.located()?;
     args.sends_password = command.sends_password();
     let args = &args;

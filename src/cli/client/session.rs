@@ -3,11 +3,11 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use metcd_client::{Client, ClientError};
 use serde::Serialize;
 
 use crate::cli::io::output::{self, Format};
 use crate::cli::{CliError, shell};
-use crate::client::{Client, ClientError};
 
 /// The client and the options of a command.
 #[derive(Debug, Clone)]
@@ -77,7 +77,7 @@ impl Session {
 }
 
 /// Creates a single-threaded runtime, which starts fastest and is sufficient for a client.
-pub fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
+pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

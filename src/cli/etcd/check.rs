@@ -5,16 +5,18 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use metcd_server::config::{Config, own_directory};
+use metcd_server::datadir::{DataDir, etcd};
+use metcd_server::recovery;
+use metcd_server::startup::{files, obstacles_at_peers};
+use metcd_storage::disk;
+use metcd_storage::snapshot::etcd::{Directory, Survey};
+use metcd_storage::store::StoreBackend;
+
 use super::input::{self, Input, Request};
 use super::{load, translate};
 use crate::cli::io::output::{hint, size};
 use crate::cli::{CliError, print};
-use crate::config::{Config, StoreBackend, own_directory};
-use crate::datadir::{DataDir, etcd};
-use crate::recovery;
-use crate::server::{files, obstacles_at_peers};
-use crate::snapshot::etcd::{Directory, Survey};
-use crate::storage::disk;
 
 const HELP: &str = "\
 Report the flags, certificates and keys of an etcd member that metcd cannot use, and estimate the conversion.
@@ -54,7 +56,7 @@ pub(super) fn run(args: &[OsString], env: Vec<(OsString, OsString)>) -> Result<(
     let Request::Serve(input) = input::read(args, &env)? else {
         return print(HELP);
     };
-    crate::telemetry::print_progress_with(hint);
+    metcd_storage::progress::print_progress_with(hint);
     let mut report = Report::default();
     let config = report.settings(&input, env);
     report.data(&input, config.as_ref());

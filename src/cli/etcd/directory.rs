@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
+use metcd_server::config::own_directory;
+use metcd_server::datadir::origin::Origin;
+use metcd_server::datadir::{DataDir, Identity, etcd};
+use metcd_server::recovery;
+use metcd_storage::snapshot::etcd as etcd_snapshot;
+
 use super::flags::DEFAULT_PEER_URL;
 use super::input::Input;
-use crate::config::own_directory;
-use crate::datadir::advertised::Advertised;
-use crate::datadir::origin::Origin;
-use crate::datadir::{DataDir, Identity, etcd};
-use crate::recovery;
-use crate::snapshot::etcd as etcd_snapshot;
 
 /// A data directory of metcd or etcd that belongs to a cluster. As in etcd, it takes precedence over the `--initial-` flags.
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl Directory {
         let path = &own_directory(given, true);
         let identity = Identity::read(path).ok().flatten().filter(|_| DataDir::is_bound(path));
         let of_metcd = identity.map(|identity| Directory {
-            peer_url: Advertised::read(path).peer_url().map(str::to_owned),
+            peer_url: metcd_server::datadir::advertised::read(path).peer_url().map(str::to_owned),
             member: (identity.node_id)
                 .zip((Origin::read(path).founding.map(|founding| founding.fingerprint)).or(identity.cluster_id))
                 .filter(|_| !input.is_true("force-new-cluster") && !etcd::is_owned_by_etcd(path)),

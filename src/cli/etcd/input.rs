@@ -99,25 +99,25 @@ impl Input {
     }
 
     /// Returns a flag unless it is missing or empty.
-    pub fn get(&self, name: &str) -> Option<&Given> {
+    pub(crate) fn get(&self, name: &str) -> Option<&Given> {
         debug_assert!(flags::find(name).is_some(), "{name} is not a flag");
         self.given.get(name).filter(|given| !given.value.is_empty())
     }
 
-    pub fn text(&self, name: &str) -> Option<&str> {
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.get(name).map(|given| given.value.as_str())
     }
 
-    pub fn number(&self, name: &str) -> Option<i64> {
+    pub(crate) fn number(&self, name: &str) -> Option<i64> {
         self.text(name)?.parse().ok()
     }
 
-    pub fn is_true(&self, name: &str) -> bool {
+    pub(crate) fn is_true(&self, name: &str) -> bool {
         self.text(name) == Some("true")
     }
 
     /// Returns the items of a comma-separated list, without duplicates.
-    pub fn list(&self, name: &str) -> Vec<&str> {
+    pub(crate) fn list(&self, name: &str) -> Vec<&str> {
         let items = self.text(name).unwrap_or_default().split(',').map(str::trim);
         let mut seen = std::collections::BTreeSet::new();
         items.filter(|item| !item.is_empty() && seen.insert(*item)).collect()
@@ -153,7 +153,8 @@ pub(super) fn read(args: &[OsString], env: &[(OsString, OsString)]) -> Result<Re
         return input.checked(CliError::Failed).map(Request::Serve);
     };
     let name = Path::new(&file).display().to_string();
-    let text = crate::text::read_file(Path::new(&file)).map_err(|error| CliError::Failed(format!("{name}: cannot be read: {error}")))?;
+    let text =
+        metcd_client::text::read_file(Path::new(&file)).map_err(|error| CliError::Failed(format!("{name}: cannot be read: {error}")))?;
     let mut from_file = from_yaml(&name, &text).map_err(CliError::failed)?;
     let others = input.given.values().filter(|given| given.flag.name != "config-file");
     let others = others.map(|given| format!("{} is ignored, because {name} replaces all flags", given.origin));

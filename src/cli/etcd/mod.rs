@@ -22,9 +22,10 @@ mod yaml;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
+use metcd_server::config::{self, Loaded};
+use metcd_server::datadir::relocate;
+
 use super::{CliError, print, serve};
-use crate::config::{self, Loaded};
-use crate::datadir::relocate;
 use input::{Input, Request};
 
 const NAME: &str = "etcd";
@@ -50,7 +51,7 @@ fn version() -> String {
     };
     format!(
         "etcd Version: {}\n{label}: {}\n",
-        crate::api::etcd::VERSION,
+        metcd_server::api::etcd::VERSION,
         env!("CARGO_PKG_VERSION")
     )
 }

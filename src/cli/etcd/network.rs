@@ -21,14 +21,14 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub const SYSTEM: Network = Network {
+    pub(crate) const SYSTEM: Network = Network {
         resolve: |url| url.socket_addrs(|| None).unwrap_or_default(),
         default_host,
         patience: RESOLVE_WITHIN,
     };
 
     #[cfg(any(test, feature = "fuzzing", debug_assertions))]
-    pub const OFFLINE: Network = Network {
+    pub(crate) const OFFLINE: Network = Network {
         resolve: |_| Vec::new(),
         default_host: || None,
         patience: Duration::ZERO,
@@ -36,8 +36,8 @@ impl Network {
 
     /// Whether two peer URLs have a common address. Returns `None` if a name does not resolve. `waits` retries such a name.
     #[expect(clippy::disallowed_methods, reason = "the runtime has not started yet")]
-    pub fn is_same_address(&self, a: &str, b: &str, waits: bool) -> Option<bool> {
-        let parse = |url| Url::parse(&crate::config::parse_etcd_peer_url(url).ok()?).ok();
+    pub(crate) fn is_same_address(&self, a: &str, b: &str, waits: bool) -> Option<bool> {
+        let parse = |url| Url::parse(&metcd_server::config::parse_etcd_peer_url(url).ok()?).ok();
         let Some((a, b)) = parse(a).zip(parse(b)).filter(|(a, b)| a.port() == b.port()) else {
             return Some(false);
         };

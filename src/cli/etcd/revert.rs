@@ -4,13 +4,13 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Parser;
+use metcd_server::config::own_directory;
+use metcd_server::datadir::{DataDir, etcd, relocate};
+use metcd_server::recovery::{self, RevertOptions};
 
 use crate::cli::backup::offline::config_of;
 use crate::cli::io::output::warn;
 use crate::cli::{CliError, print};
-use crate::config::own_directory;
-use crate::datadir::{DataDir, etcd, relocate};
-use crate::recovery::{self, RevertOptions};
 
 /// Convert the data directory of a stopped member for etcd 3.4 to 3.7.
 #[derive(Debug, Parser)]
@@ -51,7 +51,7 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
             return Err(CliError::Usage(format!("{cause}: see `metcd etcd revert --help`")));
         }
     };
-    let path = crate::config::find_home(&args.data_dir).map_err(CliError::Usage)?;
+    let path = metcd_server::config::find_home(&args.data_dir).map_err(CliError::Usage)?;
     let options = RevertOptions {
         wal_dir: args.wal_dir,
         has_peer_tls: args.peer_scheme.map(|scheme| scheme == "https"),

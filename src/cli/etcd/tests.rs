@@ -1,9 +1,10 @@
 use std::time::Duration;
 
+use metcd_server::config::{AsEtcd, Config, PeersWithoutCa, TlsVersion, TokenLifetime};
+
 use super::flags::Effect;
 use super::network::Network;
 use super::*;
-use crate::config::{AsEtcd, Config, PeersWithoutCa, TlsVersion, TokenLifetime};
 
 /// The command line that kubeadm writes for the second node.
 const KUBEADM: &str = "--advertise-client-urls=https://10.0.0.2:2379 --cert-file=/pki/server.crt --client-cert-auth=true \
@@ -308,15 +309,18 @@ fn data_directory_takes_precedence_over_missing_or_changed_initial_flags() {
     );
     let initial = "--initial-advertise-peer-urls=http://b:7 --initial-cluster=a=http://a:7,b=http://b:7 --initial-cluster-token=one";
     let first = config(&format!("{common} {initial}"));
-    let cluster_id = crate::datadir::initial_cluster_id(&first.cluster.name, &first.cluster.members);
-    crate::datadir::DataDir::open(&first).unwrap().set_cluster(cluster_id, 2).unwrap();
+    let cluster_id = metcd_server::datadir::initial_cluster_id(&first.cluster.name, &first.cluster.members);
+    metcd_server::datadir::DataDir::open(&first)
+        .unwrap()
+        .set_cluster(cluster_id, 2)
+        .unwrap();
     assert!(try_load(&common, &[]).is_err_and(|error| error.to_string().contains("--initial-advertise-peer-urls")));
-    let advertised = crate::datadir::advertised::AdvertisedInfo {
+    let advertised = metcd_core::replica::AdvertisedInfo {
         name: "b".to_owned(),
         client_url: first.advertise.client_url.clone(),
         peer_url: Some(first.advertise.peer_url.clone()),
     };
-    advertised.write(&first.node.data_dir).unwrap();
+    metcd_server::datadir::advertised::write(&first.node.data_dir, &advertised).unwrap();
 
     assert_eq!(config(&format!("{common} {initial}")), first);
     for (flags, peers) in [
@@ -329,7 +333,7 @@ fn data_directory_takes_precedence_over_missing_or_changed_initial_flags() {
             (&later.advertise, &later.cluster.name, later.cluster.join_peers.len()),
             (&first.advertise, &first.cluster.name, peers)
         );
-        crate::datadir::DataDir::open(&later).unwrap();
+        metcd_server::datadir::DataDir::open(&later).unwrap();
     }
 }
 

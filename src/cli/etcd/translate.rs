@@ -1,4 +1,4 @@
-//! Converts etcd's flags to metcd's settings. The defaults are etcd's. [`crate::config`] validates the result.
+//! Converts etcd's flags to metcd's settings. The defaults are etcd's. [`metcd_server::config`] validates the result.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -6,16 +6,17 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use metcd_client::member_url::{Flaw, MemberUrl, without_password};
+use metcd_client::socket_url::SocketUrl;
+use metcd_server::config::{self, AsEtcd, Flag, FlagValue, InitialMember, ListenUrl, TokenLifetime, parse_etcd_peer_url as parse_peer_url};
+use metcd_server::datadir::etcd::DEFAULT_QUOTA_BYTES;
+use metcd_server::datadir::initial_cluster_id;
+
 use super::directory::Directory;
 use super::flags::{DEFAULT_PEER_URL, Effect};
 use super::go::parse_duration;
 use super::input::Input;
 use super::network::Network;
-use crate::config::{self, AsEtcd, Flag, FlagValue, InitialMember, ListenUrl, TokenLifetime, parse_etcd_peer_url as parse_peer_url};
-use crate::datadir::etcd::DEFAULT_QUOTA_BYTES;
-use crate::datadir::initial_cluster_id;
-use crate::member_url::{Flaw, MemberUrl, without_password};
-use crate::socket_url::SocketUrl;
 
 const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 /// The flags that can contain Unix sockets.

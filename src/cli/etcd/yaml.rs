@@ -20,13 +20,13 @@ pub(super) enum Node {
 }
 
 impl Node {
-    pub fn parse(text: &str) -> Result<Node, serde_norway::Error> {
+    pub(crate) fn parse(text: &str) -> Result<Node, serde_norway::Error> {
         serde_norway::Deserializer::from_str(text)
             .next()
             .map_or(Ok(Node::Null), Node::deserialize)
     }
 
-    pub fn scalar(&self) -> Option<&str> {
+    pub(crate) fn scalar(&self) -> Option<&str> {
         match self {
             Node::Number(text) | Node::Text(text) => Some(text),
             Node::Null | Node::List(_) | Node::Map(_) => None,

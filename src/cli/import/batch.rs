@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use metcd_client::{Client, ClientError, Condition, Outcome, PutOptions, delete_operation, put_operation};
+use metcd_server::api::MAX_KEY_BYTES;
 use serde_json::{Value, json};
-
-use crate::api::MAX_KEY_BYTES;
-use crate::client::{Client, ClientError, Condition, Outcome, PutOptions, delete_operation, put_operation};
 
 /// Keys per batch, below the default of `limits.max_txn_ops`.
 const BATCH_KEYS: usize = 100;
@@ -79,7 +78,7 @@ impl<T> Write<T> {
 
     fn comparison(&self) -> Option<Value> {
         let mut comparison = json!({"target": "mod_revision", "op": "=", "value": self.expected_revision?});
-        crate::v1::set_bytes(&mut comparison, "key", &self.key);
+        metcd_client::v1::set_bytes(&mut comparison, "key", &self.key);
         Some(comparison)
     }
 

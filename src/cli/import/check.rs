@@ -10,6 +10,7 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use metcd_client::{ClientError, Op, OpResponse, Txn};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::{Batch, Change, KeyResult, Write};
@@ -19,7 +20,6 @@ use super::space::{Shortfall, Space};
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::io::output::argument;
-use crate::client::{ClientError, Op, OpResponse, Txn};
 
 /// Needs 9 MiB.
 const MAX_SEEN_KEYS: usize = 900_000;

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use metcd_client::text::trim;
+
 use super::FileFormat;
 use super::json::InputError;
-use crate::text::trim;
 
 /// Keeps the structure of a file that has no format of keys.
 pub(super) fn as_one_value() -> String {

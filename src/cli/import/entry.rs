@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use metcd_server::config::units::{read_duration, read_duration_or_seconds};
 use serde_json::Value;
-
-use crate::config::units::{read_duration, read_duration_or_seconds};
 
 /// The fields of an object in input order.
 pub(super) type Fields = Vec<(String, Value)>;

@@ -44,7 +44,7 @@ impl<R: BufRead> Flat<R> {
         while let Some(line) = self.read_line()? {
             let number = self.line;
             // Concatenated files can have a byte-order mark on any line.
-            let line = line.trim_start_matches(crate::text::BOM);
+            let line = line.trim_start_matches(metcd_client::text::BOM);
             let text = line.trim_start();
             let indent = line.len() - text.len();
             let is_comment = text.starts_with('#') || (self.syntax == Syntax::Properties && text.starts_with('!'));

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead};
 
-use crate::text::InvalidText;
+use metcd_client::text::InvalidText;
 
 /// Maximum size of a JSON value. Exceeds the largest value that a server accepts, even if every byte is escaped.
 const MAX_VALUE_BYTES: usize = 256 << 20;

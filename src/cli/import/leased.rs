@@ -6,12 +6,12 @@
 use std::collections::HashSet;
 
 use futures_util::future::try_join_all;
+use metcd_client::{Client, ClientError, Compare, CompareOp, KeyValue, Txn};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::{Batch, Change};
 use super::preview::CONCURRENT_READS;
 use crate::cli::client::Session;
-use crate::client::{Client, ClientError, Compare, CompareOp, KeyValue, Txn};
 
 /// The state of one pass.
 #[derive(Default)]

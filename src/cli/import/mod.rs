@@ -33,6 +33,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use encoding_rs::{Encoding, UTF_8};
+use metcd_client::text::{Fault, InvalidText, TextReader};
+use metcd_server::config::units::format_duration;
 use serde_json::{Map, Value, json};
 
 use self::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
@@ -57,8 +59,6 @@ use super::io::foreign::{self, Foreign};
 use super::io::output::{hint, warn};
 use super::keys::consent;
 use super::keys::kv::shortened;
-use crate::config::units::format_duration;
-use crate::text::{Fault, InvalidText, TextReader};
 
 /// The flag of `consul kv import` adds its prefix.
 const ONLY_SELECTS: &str = "In this format, --prefix selects keys. Only the formats env and properties put it before each name";
@@ -99,7 +99,7 @@ A dry run needs read permission, and checks the space.
 
 In an env file, $ is not expanded, and # starts a comment only after whitespace. Double quotes resolve \\n, \\r and \\t, and single \
 quotes resolve nothing. An ambiguous line, such as one with ${HOST}, causes a warning. Other shell code is an error.")]
-pub struct ImportArgs {
+pub(crate) struct ImportArgs {
     /// Input file [default: standard input].
     #[arg(default_value = "-", hide_default_value = true)]
     file: PathBuf,

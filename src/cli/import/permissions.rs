@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use metcd_client::ClientError;
+use metcd_client::v1::set_bytes;
 use serde_json::json;
 
 use super::undo::common_prefix;
 use crate::cli::client::Session;
-use crate::client::ClientError;
-use crate::v1::set_bytes;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {

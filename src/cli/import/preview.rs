@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use futures_util::future::try_join_all;
+use metcd_client::ClientError;
 use serde::Serialize;
 
 use super::batch::{Batch, Change, KeyResult, Write};
@@ -10,7 +11,6 @@ use super::space::Space;
 use crate::cli::client::Session;
 use crate::cli::io::output::{Format, argument};
 use crate::cli::{CliError, print};
-use crate::client::ClientError;
 
 pub(super) const CONCURRENT_READS: usize = 16;
 

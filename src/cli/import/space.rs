@@ -9,19 +9,19 @@
 
 use std::collections::BTreeMap;
 
+use metcd_client::v1::usage::{Usage, UsageQuery};
+use metcd_client::{ClientError, KeyValue, Shortage as Reported};
+use metcd_core::resources::{Commands, Shortage};
+use metcd_core::state::compression::min_stored_len;
+use metcd_core::state::usage::child_len;
+use metcd_server::config::quoting::quota_arguments;
+use metcd_server::config::units::format_size;
 use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Write};
 use crate::cli::admin::du;
 use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{argument, size, warn};
-use crate::client::{ClientError, KeyValue, Shortage as Reported};
-use crate::config::quoting::quota_arguments;
-use crate::config::units::format_size;
-use crate::resources::{Commands, Shortage};
-use crate::state::compression::min_stored_len;
-use crate::state::usage::{UsageQuery, child_len};
-use crate::v1::usage::Usage;
 
 /// Counted for each version, in addition to its key and value.
 const VERSION_BYTES: u64 = 64;

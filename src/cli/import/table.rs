@@ -6,11 +6,11 @@
 use std::io::{self, Read};
 
 use clap::Args;
+use metcd_client::text::BOM;
 use serde_json::Value;
 
 use super::entry::{self, Entry};
 use super::json::InputError;
-use crate::text::BOM;
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
 /// Headings of the key column, in order of preference.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::select_all;
+use metcd_client::{ClientError, Outcome};
+use metcd_core::state::usage::child_len;
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tokio::signal::unix::{SignalKind, signal};
@@ -13,8 +15,6 @@ use crate::cli::client::{Session, runtime};
 use crate::cli::io::output::warn;
 use crate::cli::io::signals::is_ignored;
 use crate::cli::keys::consent::confirmed_prefix_flag;
-use crate::client::{ClientError, Outcome};
-use crate::state::usage::child_len;
 
 /// More folders share one command.
 const MAX_COMMANDS: usize = 8;

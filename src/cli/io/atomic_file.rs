@@ -6,10 +6,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
+use metcd_storage::disk::NewFile;
 use rand::RngExt as _;
 
 use crate::cli::CliError;
-use crate::storage::disk::NewFile;
 
 /// Maximum length of a chain of symbolic links, as in Linux.
 const MOST_LINKS: usize = 40;

@@ -5,11 +5,11 @@ use std::io::Read as _;
 use std::path::Path;
 
 /// Number of leading bytes that [`recognise`] needs.
-pub const HEAD_BYTES: usize = 512;
+pub(crate) const HEAD_BYTES: usize = 512;
 
 /// An unsupported file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Foreign {
+pub(crate) struct Foreign {
     /// Description, such as `an etcd database (bolt)`.
     pub what: &'static str,
     /// Instructions for migrating the data.
@@ -60,7 +60,7 @@ const SNAPSHOT: Foreign = Foreign {
 const BOLT_MAGIC: (usize, [u8; 4]) = (16, [0xed, 0xda, 0x0c, 0xed]);
 
 /// Detects a binary format from the first bytes of a file.
-pub fn recognise(head: &[u8]) -> Option<Foreign> {
+pub(crate) fn recognise(head: &[u8]) -> Option<Foreign> {
     let beginnings: [(&[u8], Foreign); 9] = [
         (b"REDIS00", REDIS),
         (b"*2\r\n$6\r\nSELECT", REDIS),
@@ -70,7 +70,7 @@ pub fn recognise(head: &[u8]) -> Option<Foreign> {
         (b"BZh", BZIP2),
         (b"PK\x03\x04", ZIP),
         (b"meta.json\0", CONSUL),
-        (crate::snapshot::MAGIC, SNAPSHOT),
+        (metcd_storage::snapshot::MAGIC, SNAPSHOT),
     ];
     let (at, magic) = BOLT_MAGIC;
     if head.get(at..at + magic.len()) == Some(&magic[..]) {
@@ -83,7 +83,7 @@ pub fn recognise(head: &[u8]) -> Option<Foreign> {
 }
 
 /// Detects the format of a file. Returns `None` for text, metcd snapshots and unreadable files.
-pub fn recognise_file(path: &Path) -> Option<Foreign> {
+pub(crate) fn recognise_file(path: &Path) -> Option<Foreign> {
     let mut head = Vec::new();
     File::open(path).ok()?.take(HEAD_BYTES as u64).read_to_end(&mut head).ok()?;
     recognise(&head).filter(|found| *found != SNAPSHOT)

@@ -17,13 +17,13 @@ use unicode_width::UnicodeWidthStr as _;
 use unit_prefix::NumberPrefix;
 
 use crate::cli::CliError;
-pub(in crate::cli) use crate::config::quoting::{argument, is_unseen};
-pub(in crate::cli) use crate::text::escape::visible;
-use crate::text::escape::visible_json;
+pub(in crate::cli) use metcd_client::text::escape::visible;
+use metcd_client::text::escape::visible_json;
+pub(in crate::cli) use metcd_server::config::quoting::{argument, is_unseen};
 
 /// `--output`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub(crate) enum Format {
     /// Raw keys and values, and one line for other results.
     Plain,
     /// JSON.
@@ -34,7 +34,7 @@ pub enum Format {
 
 impl Format {
     /// Prints one result as JSON, as `text` and a newline, or as a table with one row of headings and cells.
-    pub fn show<const N: usize>(
+    pub(crate) fn show<const N: usize>(
         self,
         value: &impl Serialize,
         text: &str,
@@ -49,7 +49,7 @@ impl Format {
 }
 
 /// Prints JSON on one line.
-pub fn json(value: &impl Serialize) -> Result<(), CliError> {
+pub(crate) fn json(value: &impl Serialize) -> Result<(), CliError> {
     print_bytes((json_text(value)? + "\n").as_bytes())
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn print_styled(text: &str) -> Result<(), CliError> {
 }
 
 /// Prints a line on stderr.
-pub fn warn(text: &str) {
+pub(crate) fn warn(text: &str) {
     print_error(&format!("metcd: {text}"));
 }
 
@@ -127,7 +127,7 @@ pub(crate) fn progress_bar(name: &str, length: Option<u64>, template: &str) -> P
 }
 
 /// Prints a table with one row.
-pub fn row<const N: usize>(columns: [&'static str; N], cells: [String; N]) -> Result<(), CliError> {
+pub(crate) fn row<const N: usize>(columns: [&'static str; N], cells: [String; N]) -> Result<(), CliError> {
     let mut table = Table::new(&columns);
     table.row(cells);
     table.print()

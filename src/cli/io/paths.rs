@@ -5,9 +5,9 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use metcd_server::config::find_home;
 
 use crate::cli::CliError;
-use crate::config::find_home;
 
 /// Expands a leading `~` in every path argument of the command and its subcommands. A shell does not expand it after `--flag=`.
 pub(crate) fn expand_homes(command: clap::Command) -> clap::Command {

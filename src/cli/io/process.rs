@@ -6,6 +6,7 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
+use metcd_storage::linux;
 use rustix::process::{Signal, WaitOptions};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
@@ -13,7 +14,6 @@ use tokio::time::{sleep, timeout};
 use super::family::{Family, GRACE, POLL_INTERVAL};
 use super::signals::{is_ignored, is_in_foreground};
 use crate::cli::CliError;
-use crate::storage::linux;
 
 /// A child process, killed on drop.
 pub(crate) struct Running {

@@ -6,7 +6,7 @@ use std::process::Command;
 use tokio::signal::unix::SignalKind;
 
 /// Returns whether the signal is ignored, as SIGHUP is under `nohup`. Installing a handler overrides that. Returns false if unknown.
-pub fn is_ignored(kind: SignalKind) -> bool {
+pub(crate) fn is_ignored(kind: SignalKind) -> bool {
     match std::fs::read_to_string("/proc/self/status") {
         Ok(status) => holds(&status, kind),
         Err(_) => kind == SignalKind::hangup() && child_ignores_hangup(),
@@ -27,7 +27,7 @@ fn holds(status: &str, kind: SignalKind) -> bool {
 }
 
 /// Returns whether the process has a controlling terminal and a standard stream that is a terminal.
-pub fn has_terminal() -> bool {
+pub(crate) fn has_terminal() -> bool {
     (stdin().is_terminal() || stdout().is_terminal() || stderr().is_terminal()) && has_controlling_terminal()
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn has_controlling_terminal() -> bool {
 }
 
 /// Returns whether this process is in the foreground process group of its terminal. Returns false if unknown.
-pub fn is_in_foreground() -> bool {
+pub(crate) fn is_in_foreground() -> bool {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     owns_terminal(&stat)
 }

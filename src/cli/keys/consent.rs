@@ -5,6 +5,7 @@
 
 use std::io::{self, IsTerminal as _};
 
+use metcd_client::Range;
 use rustyline::error::ReadlineError;
 use rustyline::history::DefaultHistory;
 use rustyline::{Behavior, Config, Editor};
@@ -12,7 +13,6 @@ use rustyline::{Behavior, Config, Editor};
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::prefix_flag;
-use crate::client::Range;
 
 /// Rejects an empty prefix without `--yes`, unless the caller can ask at a terminal. `effect` continues "an empty prefix".
 pub(in crate::cli) fn require_yes(prefix: &[u8], has_yes: bool, effect: &str) -> Result<(), CliError> {

@@ -1,11 +1,12 @@
 //! `metcd del --prefix --batches`: deletes any number of keys with several requests.
 
+use metcd_client::{ClientError, Deleted, ListOptions, Range};
+use metcd_core::resources::Commands;
+use metcd_core::state::command::KeySpan;
+
 use super::consent::confirmed_prefix_flag;
 use crate::cli::CliError;
 use crate::cli::client::{Session, advice};
-use crate::client::{ClientError, Deleted, ListOptions, Range};
-use crate::resources::Commands;
-use crate::state::command::KeySpan;
 
 /// Keys per request: the largest page of a list.
 const BATCH: u64 = 10_000;

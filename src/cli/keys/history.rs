@@ -4,23 +4,22 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use metcd_client::{Changes, Condition, GetOptions, HistoryOptions, KeyValue, PastChange, PutOptions};
+use metcd_server::backup::{Target, format_time};
 use similar::TextDiff;
 
 use super::kv::shortened;
 use super::missing::{self, Lookup};
-use crate::backup::{Target, format_time};
 use crate::cli::backup::online::args::{OnlineArgs, requires_prefix};
 use crate::cli::backup::online::moment::revision_of_key_at;
 use crate::cli::backup::online::no_space;
 use crate::cli::backup::online::summary::Summary;
-use crate::cli::client::Session;
-use crate::cli::client::advice;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix};
+use crate::cli::client::{Session, advice};
 use crate::cli::import::preview::Effect;
 use crate::cli::import::space::{Shortfall, Space};
 use crate::cli::io::output::{self, Format, Table, visible};
 use crate::cli::{CliError, print};
-use crate::client::{Changes, Condition, GetOptions, HistoryOptions, KeyValue, PastChange, PutOptions};
 
 /// The search for the shortest diff is quadratic. After this time, the remaining lines are shown as replaced.
 const DIFF_TIMEOUT: Duration = Duration::from_millis(500);
@@ -31,7 +30,7 @@ const DIFF_TIMEOUT: Duration = Duration::from_millis(500);
     after_help = "Examples:\n  metcd log greeting\n  metcd log --prefix app/ --limit 20\n  metcd log greeting --output json\n\nThe [history] \
      section of the server configuration determines the retention."
 )]
-pub struct LogArgs {
+pub(crate) struct LogArgs {
     /// The key, or the prefix if --prefix has no value.
     key: Option<OsString>,
     #[command(flatten)]
@@ -44,7 +43,7 @@ pub struct LogArgs {
 /// `metcd diff`
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd diff config 41       # from revision 41 until now\n  metcd diff config 41 57")]
-pub struct DiffArgs {
+pub(crate) struct DiffArgs {
     /// The key.
     key: OsString,
     /// Old revision.
@@ -71,7 +70,7 @@ If the revision is compacted, `metcd snapshot restore` and `metcd backup restore
     mut_arg("into", |flag| flag.help("The cluster whose history is read and whose keys are written [default: --endpoints]")),
     mut_arg("delete_new", requires_prefix)
 )]
-pub struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     /// A single key, instead of --prefix.
     #[arg(conflicts_with = "prefix")]
     key: Option<OsString>,

@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
+use metcd_client::{HistoryOptions, KeyValue};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -10,7 +11,6 @@ use time::format_description::well_known::Rfc3339;
 use super::kv::shortened;
 use crate::cli::client::Session;
 use crate::cli::io::output::visible;
-use crate::client::{HistoryOptions, KeyValue};
 
 /// Time limit of a request that only adds details to a message.
 pub(crate) const DETAIL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
+use metcd_client::watch::{Event, EventKind, Message, Watch, WatchOptions};
+use metcd_client::{Client, ClientError, KeyValue, ListOptions, Range};
 use tokio::time::sleep;
-
-use crate::client::watch::{Event, EventKind, Message, Watch, WatchOptions};
-use crate::client::{Client, ClientError, KeyValue, ListOptions, Range};
 
 /// Delay before a failed list is retried.
 const RETRY: Duration = Duration::from_millis(200);

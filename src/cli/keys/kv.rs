@@ -6,6 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use metcd_client::{Condition, GetOptions, KeyValue, ListOptions, PutOptions, Range, Waited};
+use metcd_server::config::MAX_VALUE_BYTES;
+use metcd_server::config::units::format_duration;
 use rustix::fs::FileType;
 
 use super::list::{list, print_all};
@@ -17,9 +20,6 @@ use crate::cli::client::args::{
 };
 use crate::cli::io::output::{self, Format, Table, size, visible};
 use crate::cli::{CliError, print};
-use crate::client::{Condition, GetOptions, KeyValue, ListOptions, PutOptions, Range, Waited};
-use crate::config::MAX_VALUE_BYTES;
-use crate::config::units::format_duration;
 
 /// Number of missing keys of one `get` for which a hint is looked up.
 const HINTED_KEYS: usize = 4;
@@ -33,7 +33,7 @@ const HINTED_KEYS: usize = 4;
                         curl -T FILE URL (-d strips newlines). The URL of the key /a has two slashes: localhost:3379//a.\n\n\
                         A value such as @FILE is stored as that text. In a script, `put -- \"$key\" \"$value\" </dev/null` is always literal."
 )]
-pub struct PutArgs {
+pub(crate) struct PutArgs {
     /// The key.
     key: OsString,
     /// The value. - reads it from standard input, and `KEY -- -` stores a dash.
@@ -67,7 +67,7 @@ pub struct PutArgs {
     after_help = "Examples:\n  metcd get greeting\n  metcd get greeting --revision 7\n  metcd get greeting --wait 30s    # wait for its next change\n  \
                         metcd get greeting --output json\n  metcd get user/1 user/2    # KEY<tab>VALUE for each\n  metcd get --prefix user/"
 )]
-pub struct GetArgs {
+pub(crate) struct GetArgs {
     /// Keys to read. Several keys are read at the same revision.
     #[arg(value_name = "KEY")]
     keys: Vec<OsString>,
@@ -87,7 +87,7 @@ pub struct GetArgs {
 /// `metcd del`
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd del greeting\n  metcd del --prefix session/\n  metcd del greeting --if-match 42")]
-pub struct DelArgs {
+pub(crate) struct DelArgs {
     /// The key, or the prefix if --prefix has no value.
     key: Option<OsString>,
     #[command(flatten)]
@@ -152,7 +152,7 @@ impl PutArgs {
         let redirect = if file == b"-" {
             String::new()
         } else {
-            let path = crate::config::expand_home(Path::new(OsStr::from_bytes(file)))
+            let path = metcd_server::config::expand_home(Path::new(OsStr::from_bytes(file)))
                 .ok()
                 .filter(|path| path.exists() && !path.is_dir())?;
             format!(" < {}", output::argument(bytes(&path)))

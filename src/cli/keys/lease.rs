@@ -5,20 +5,20 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
+use metcd_client::{ClientError, Lease, LeaseDetail};
 use tokio::time::{Instant, sleep};
 
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{duration, lease_id};
 use crate::cli::io::output::visible;
-use crate::client::{ClientError, Lease, LeaseDetail};
 
 /// Delay before a failed renewal is retried.
 const RETRY: Duration = Duration::from_millis(200);
 
 /// `metcd lease …`
 #[derive(Debug, Subcommand)]
-pub enum LeaseCommand {
+pub(crate) enum LeaseCommand {
     /// Grant a lease and print its ID.
     #[command(after_help = "Example:\n  id=$(metcd lease grant 30s) && metcd put session/7 alice --lease $id")]
     Grant {

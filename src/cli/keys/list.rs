@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
+use metcd_client::{KeyValue, ListOptions, Range};
 use serde_json::json;
 
 use super::kv::table;
@@ -10,7 +11,6 @@ use crate::cli::client::Session;
 use crate::cli::client::args::{PrefixFlag, bytes, warn_of_unmatched_wildcard};
 use crate::cli::io::output::{self, Format, push_key, visible};
 use crate::cli::{CliError, print_bytes};
-use crate::client::{KeyValue, ListOptions, Range};
 
 /// Keys per request.
 const PAGE: u64 = 1000;
@@ -21,7 +21,7 @@ const PAGE: u64 = 1000;
     after_help = "Examples:\n  metcd ls\n  metcd ls session/ --limit 10\n  metcd ls session/ --count\n  metcd ls --start a --end m\n  \
                         metcd ls --output table"
 )]
-pub struct LsArgs {
+pub(crate) struct LsArgs {
     /// Key prefix [default: all keys].
     #[arg(value_name = "PREFIX", conflicts_with_all = ["start", "end"])]
     begins: Option<OsString>,

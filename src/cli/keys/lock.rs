@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::FutureExt as _;
+use metcd_client::{ClientError, KeyValue, Lock, LockError};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -20,7 +21,6 @@ use crate::cli::io::output::{self, Format};
 use crate::cli::io::process::{Ended, Running, adopt_orphans, interrupted, spawn};
 use crate::cli::io::signals::has_controlling_terminal;
 use crate::cli::io::watchdog::Watchdog;
-use crate::client::{ClientError, KeyValue, Lock, LockError};
 
 /// A candidate reports the holder after this time, so that brief contention prints nothing.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ const ENVIRONMENT: &str = "The environment of the command contains METCD_FENCING
 /// `metcd lock`
 #[derive(Debug, Args)]
 #[command(after_help = format!("Examples:\n  metcd lock backup -- ./backup.sh\n  metcd lock backup --wait 10s -- ./backup.sh\n  metcd lock backup    # hold it until Ctrl-C\n\n{ENVIRONMENT}"))]
-pub struct LockArgs {
+pub(crate) struct LockArgs {
     /// Lock name, as in /v1/locks/NAME and `etcdctl lock NAME`.
     name: OsString,
     /// Text that is put before NAME.
@@ -56,7 +56,7 @@ pub struct LockArgs {
 /// `metcd elect`
 #[derive(Debug, Args)]
 #[command(after_help = format!("Examples:\n  metcd elect scheduler node-7 -- ./scheduler\n  metcd elect scheduler    # print the leader\n\n{ENVIRONMENT}"))]
-pub struct ElectArgs {
+pub(crate) struct ElectArgs {
     /// Election name, as in /v1/elections/NAME and `etcdctl elect NAME`.
     name: OsString,
     /// Value that identifies this candidate. If omitted, prints the value of the current leader.

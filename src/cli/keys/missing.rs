@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use metcd_client::{Client, ClientError, HistoryOptions, ListOptions, Range};
 
 use crate::cli::client::Session;
 use crate::cli::client::args::wildcard_hint;
-use crate::client::{Client, ClientError, HistoryOptions, ListOptions, Range};
 
 /// Time limit of each lookup.
 const TIMEOUT: Duration = Duration::from_millis(500);

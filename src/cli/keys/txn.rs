@@ -4,6 +4,9 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::Args;
+use metcd_client::Range;
+use metcd_client::text::decode;
+use metcd_server::config::MAX_REQUEST_BYTES;
 use serde_json::Value;
 
 use super::{consent, undo};
@@ -11,9 +14,6 @@ use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, read_input};
 use crate::cli::io::output::{self, Format, Table};
 use crate::cli::{CliError, print};
-use crate::client::Range;
-use crate::config::MAX_REQUEST_BYTES;
-use crate::text::decode;
 
 /// `metcd txn`
 #[derive(Debug, Args)]
@@ -25,7 +25,7 @@ use crate::text::decode;
   END
 
 Exit code 3: the comparison failed, and the else branch was executed."#)]
-pub struct TxnArgs {
+pub(crate) struct TxnArgs {
     /// The transaction as a file or inline JSON [default: standard input].
     #[arg(default_value = "-", hide_default_value = true, value_name = "FILE|JSON")]
     source: OsString,

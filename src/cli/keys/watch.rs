@@ -6,6 +6,8 @@ use std::process::Stdio;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use metcd_client::Range;
+use metcd_client::watch::{Event, EventKind, Message, WatchOptions};
 use serde_json::{Value, json};
 
 use super::initial::Initial;
@@ -15,8 +17,6 @@ use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix, warn_of_wil
 use crate::cli::io::output::{self, Format, visible};
 use crate::cli::io::process::spawn;
 use crate::cli::{CliError, print};
-use crate::client::Range;
-use crate::client::watch::{Event, EventKind, Message, WatchOptions};
 
 /// `metcd watch`
 #[derive(Debug, Args)]
@@ -27,7 +27,7 @@ use crate::client::watch::{Event, EventKind, Message, WatchOptions};
      interrupted, the command gets SIGTERM, then SIGKILL after 5 s.\n\n\
      A watch resumes on any endpoint, after an outage of any length. It fails if it loses its permission, or if the missed events were compacted."
 )]
-pub struct WatchArgs {
+pub(crate) struct WatchArgs {
     /// The key.
     key: Option<OsString>,
     #[command(flatten)]
@@ -234,7 +234,7 @@ async fn run_for_each(
             child.env("METCD_REVISION", revision.to_string());
             // Environment variables cannot contain NUL, so such keys are percent-encoded.
             let key = match event.kv.key.contains(&0) {
-                true => crate::client::percent_encode(&event.kv.key).into_bytes(),
+                true => metcd_client::percent_encode(&event.kv.key).into_bytes(),
                 false => event.kv.key.clone(),
             };
             child.env("METCD_KEY", OsString::from_vec(key));

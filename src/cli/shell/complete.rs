@@ -3,12 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use metcd_client::{Client, ListOptions, Range};
 use rustyline::completion::Completer;
 use rustyline::{Context, Helper, Highlighter, Hinter, Validator};
 use tokio::runtime::Runtime;
 
 use super::words::{quoted, unfinished};
-use crate::client::{Client, ListOptions, Range};
 
 /// Slower completions would interrupt typing.
 const TIMEOUT: Duration = Duration::from_millis(500);

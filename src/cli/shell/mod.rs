@@ -21,6 +21,8 @@ use tokio::sync::mpsc;
 
 use self::complete::Assistant;
 pub(crate) use self::words::quoted;
+use metcd_client::text::{InvalidText, TextReader};
+
 use super::admin::{member, ops};
 use super::client::args::duration;
 use super::client::{CLIENT_OPTIONS, ClientArgs, Session, runtime};
@@ -28,7 +30,6 @@ use super::io::output::Format;
 use super::io::process::{ctrl_c, interrupted};
 use super::keys::{kv, lease, list, txn, watch};
 use super::{CliError, print, usage};
-use crate::text::{InvalidText, TextReader};
 
 const PROMPT: &str = "metcd> ";
 const HISTORY_LINES: usize = 1000;

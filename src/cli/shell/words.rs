@@ -7,10 +7,10 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::str::CharIndices;
 
+use metcd_client::text::escape::{self, Escape};
 use serde::de::IgnoredAny;
 
 use crate::cli::io::output::is_unseen;
-use crate::text::escape::{self, Escape};
 
 /// Splits a line into words.
 ///

@@ -60,11 +60,6 @@ impl Announcements {
 }
 
 impl Consensus {
-    /// Whether an idle follower lacked the commit index at the last drain.
-    pub(crate) fn is_commit_unannounced(&self) -> bool {
-        self.announcements.deadline_ms.is_some()
-    }
-
     /// Sends the commit index to the followers that have not received it in an append.
     pub(super) fn announce_commit(&mut self) {
         if !self.is_leader() || self.announcements.term != self.node.raft.term {

@@ -63,7 +63,7 @@ impl Consensus {
     }
 
     /// Returns the time until which concurrent requests are collected after a batch of their kind, or `None` if they can start.
-    pub(crate) fn collects_until(&self, last_batch_ms: u64) -> Option<u64> {
+    pub fn collects_until(&self, last_batch_ms: u64) -> Option<u64> {
         // The caller can have read its clock after the last step.
         self.if_future(last_batch_ms.min(self.now_ms) + self.batching.interval_ms)
     }

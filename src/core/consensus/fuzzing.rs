@@ -1,4 +1,4 @@
-//! Fuzzing entry point, see [`crate::testing::fuzzing`]. Member 2 of a three-member cluster steps arbitrary messages that passed the
+//! Fuzzing entry point, see `metcd_server::fuzzing`. Member 2 of a three-member cluster steps arbitrary messages that passed the
 //! transport's validation. Entries are persisted and applied immediately.
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
@@ -8,15 +8,15 @@ use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType, HardState, Messag
 
 use super::{Consensus, Input, LogImage, Options};
 use crate::state::LogPosition;
-use crate::storage::wal::{LogStart, Recovered};
+use crate::wal::{LogStart, Recovered};
 
 /// ID of the member under test.
-pub(crate) const OWN: u64 = 2;
+pub const OWN: u64 = 2;
 /// IDs of the senders.
-pub(crate) const PEERS: [u64; 2] = [1, 3];
+pub const PEERS: [u64; 2] = [1, 3];
 
 /// Makes the member a follower, candidate or leader according to `role`, then steps all messages.
-pub(crate) fn step_all(role: u8, messages: Vec<Message>) {
+pub fn step_all(role: u8, messages: Vec<Message>) {
     let Some((mut member, mut next)) = member_in(role % 3) else {
         return;
     };

@@ -8,7 +8,7 @@ use raft::eraftpb::{Entry, HardState, Message, Snapshot};
 use super::log::FetchRequest;
 use super::log_size::LogSize;
 use super::units::{LogIndex, Term};
-use crate::storage::wal::{LogStart, Recovered};
+use crate::wal::{LogStart, Recovered};
 
 /// Static configuration of the consensus layer.
 #[derive(Debug, Clone)]
@@ -53,7 +53,6 @@ pub struct LogImage {
 
 /// Inconsistency on disk that prevents startup (rule 7).
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum StartError {
     /// The state is ahead of the log.
     #[error(
@@ -80,7 +79,6 @@ pub enum StartError {
 
 /// An input to the consensus layer.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum Input {
     /// One tick passed.
     Tick,

@@ -9,7 +9,7 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 use super::units::{LogIndex, Term};
 use crate::state::probe;
-use crate::storage::wal::LogStart;
+use crate::wal::LogStart;
 
 /// A request for entries that are no longer cached.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct FetchRequest {
 }
 
 /// The log that raft-rs reads. An entry stays cached until it is both applied and durable. Older entries can be evicted and fetched again.
-pub struct LogCache {
+pub(crate) struct LogCache {
     initial: RaftState,
     start: LogStart,
     /// (first index, term) of each run of equal terms, beginning with the log start.
@@ -45,7 +45,7 @@ pub struct LogCache {
 
 impl LogCache {
     /// The log begins after `start`; `term_runs` covers (start, last], `tail` is its cached end.
-    pub fn new(
+    pub(crate) fn new(
         hard_state: HardState,
         conf_state: ConfState,
         start: LogStart,
@@ -105,7 +105,7 @@ impl LogCache {
     }
 
     /// Appends the entries of a Ready, replacing the log from the first entry's index (rule 10).
-    pub fn append(&mut self, entries: &[Entry]) {
+    pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(
             first.index > self.start.index && first.index <= self.last() + 1,
@@ -126,7 +126,7 @@ impl LogCache {
     }
 
     /// Resets the log after a snapshot has replaced it.
-    pub fn reset(&mut self, start: LogStart) {
+    pub(crate) fn reset(&mut self, start: LogStart) {
         self.start = start;
         self.term_runs = vec![(start.index, start.term)];
         self.entries.clear();
@@ -135,7 +135,7 @@ impl LogCache {
     }
 
     /// Discards entries up to `to` for a log compaction.
-    pub fn compact(&mut self, to: LogStart) {
+    pub(crate) fn compact(&mut self, to: LogStart) {
         if to.index <= self.start.index {
             return;
         }
@@ -149,19 +149,19 @@ impl LogCache {
     }
 
     /// Evicts entries up to `settled` (applied and durable) while the cache is larger than `max_bytes`.
-    pub fn trim(&mut self, settled: LogIndex, max_bytes: usize) {
+    pub(crate) fn trim(&mut self, settled: LogIndex, max_bytes: usize) {
         while self.cached_bytes > max_bytes && self.entries.len() > 1 && self.entries.front().is_some_and(|entry| entry.index <= settled) {
             self.cached_bytes -= self.entries.pop_front().as_ref().map_or(0, weight);
         }
     }
 
     /// Takes the fetch requests recorded since the last call.
-    pub fn take_fetch_requests(&mut self) -> Vec<FetchRequest> {
+    pub(crate) fn take_fetch_requests(&mut self) -> Vec<FetchRequest> {
         self.fetch_requests.take()
     }
 
     /// Stores the entries fetched from `low` for a single read by raft-rs.
-    pub fn fetched(&mut self, low: LogIndex, entries: Vec<Entry>) {
+    pub(crate) fn fetched(&mut self, low: LogIndex, entries: Vec<Entry>) {
         self.fetching.borrow_mut().remove(&low);
         if let Some(first) = entries.first() {
             self.fetched.borrow_mut().insert(first.index, entries);
@@ -174,7 +174,7 @@ impl LogCache {
     }
 
     /// Whether raft-rs requested a snapshot since the last call.
-    pub fn take_snapshot_request(&mut self) -> bool {
+    pub(crate) fn take_snapshot_request(&mut self) -> bool {
         self.snapshot_wanted.take()
     }
 
@@ -200,7 +200,7 @@ impl LogCache {
     }
 
     /// Offers (or withdraws) a snapshot: metadata only, the data is streamed.
-    pub fn offer_snapshot(&mut self, snapshot: Option<Snapshot>) {
+    pub(crate) fn offer_snapshot(&mut self, snapshot: Option<Snapshot>) {
         *self.snapshot.borrow_mut() = snapshot;
     }
 
@@ -211,12 +211,12 @@ impl LogCache {
     }
 
     /// Returns the position before the first entry.
-    pub fn start(&self) -> LogStart {
+    pub(crate) fn start(&self) -> LogStart {
         self.start
     }
 
     /// Returns the size of the cached entries.
-    pub fn cached_bytes(&self) -> usize {
+    pub(crate) fn cached_bytes(&self) -> usize {
         self.cached_bytes
     }
 
@@ -240,7 +240,12 @@ impl LogCache {
 ///
 /// `keep_entries` entries are retained for lagging followers, except for entries up to `bulky_index`, which exceed the size limit. Entries
 /// after a snapshot offered at `offered_index` are always retained. The result never exceeds `durable_index` (rule 11).
-pub fn compaction_point(durable_index: LogIndex, keep_entries: u64, bulky_index: LogIndex, offered_index: Option<LogIndex>) -> LogIndex {
+pub(crate) fn compaction_point(
+    durable_index: LogIndex,
+    keep_entries: u64,
+    bulky_index: LogIndex,
+    offered_index: Option<LogIndex>,
+) -> LogIndex {
     if mutant!(CompactTooFar) {
         return durable_index + 2;
     }

@@ -54,7 +54,7 @@ impl LogSize {
     }
 
     /// Returns the lowest index `i` for which the entries in `(i, index]` fit in `max_bytes`.
-    pub fn keep_after(&self, index: LogIndex, max_bytes: u64) -> LogIndex {
+    pub(crate) fn keep_after(&self, index: LogIndex, max_bytes: u64) -> LogIndex {
         self.keep_charged_after(index, max_bytes, 0)
     }
 

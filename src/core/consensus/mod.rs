@@ -11,7 +11,7 @@
 //!   peer URL, without which the quorum may be unreachable.
 //! - Each ReadIndex round has a unique context (rule 17). raft-rs 0.7 returns a stale index for a repeated context.
 //!
-//! Debug builds check the bookkeeping after each step ([`invariants`]).
+//! Debug builds check the bookkeeping after each step ([`invariants`]). `departures.md` explains the departures from plain Raft.
 
 mod announce;
 mod batching;
@@ -21,7 +21,7 @@ mod delivery;
 mod durability;
 mod election;
 mod failed_transfers;
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod health;
 mod invariants;
 mod io;
@@ -42,19 +42,19 @@ mod status;
 mod successor;
 mod units;
 mod unsynced;
-pub mod validate;
+pub(crate) mod validate;
 mod witness;
 mod witness_leader;
 
-pub(crate) use health::stall_limit;
-pub use health::{HealthVerdict, Impairment, Resource, Stall, Vitals, Wait};
+pub use health::{HealthVerdict, Impairment, Resource, Stall, Vitals, Wait, stall_limit};
 pub use io::{ConfChangeError, Effects, Input, LogImage, Options, Persist, StartError};
-pub use log_size::LogSize;
+pub(crate) use log_size::LogSize;
 pub use message_fields::WITNESS_MARK;
 pub use progress::PeerProgress;
 pub use status::{CAUGHT_UP_ENTRIES, Role, View};
 pub(crate) use successor::select_successor;
-pub(crate) use units::{LogIndex, Term, Tick};
+pub use units::Tick;
+pub(crate) use units::{LogIndex, Term};
 
 use std::collections::BTreeSet;
 
@@ -212,7 +212,7 @@ impl Consensus {
     }
 
     /// Takes the log size at startup. The caller tracks it from then on.
-    pub fn take_log_size(&mut self) -> LogSize {
+    pub(crate) fn take_log_size(&mut self) -> LogSize {
         std::mem::take(&mut self.log_size)
     }
 
@@ -358,7 +358,7 @@ impl Consensus {
 
     /// Whether committed entries are waiting to be applied. A received snapshot must wait for them. Otherwise it would be installed first,
     /// and a configuration change among the entries would be applied twice.
-    pub fn is_applying(&self) -> bool {
+    pub(crate) fn is_applying(&self) -> bool {
         self.delivery.is_applying()
     }
 

@@ -22,8 +22,6 @@ use crate::state::command::{Body, Command, Evict};
 use crate::state::level::{self, NotYet};
 use crate::state::{compression, facts};
 
-/// Ticks for which [`Proposals::is_batching`] expects the result of an entry. An older entry may be lost.
-const MAX_BATCHING_TICKS: u64 = 3;
 /// Size of a batch that gains nothing from further commands.
 const MIN_BATCH_BYTES: usize = 256 << 10;
 
@@ -151,7 +149,7 @@ impl Pending {
 
 /// The table of pending proposals.
 #[derive(Debug)]
-pub struct Proposals {
+pub(crate) struct Proposals {
     member: u64,
     boot: u64,
     next_seq: u64,
@@ -170,7 +168,7 @@ pub struct Proposals {
 
 impl Proposals {
     /// Creates an empty table.
-    pub fn new(member: u64, boot: u64) -> Proposals {
+    pub(crate) fn new(member: u64, boot: u64) -> Proposals {
         Proposals {
             member,
             boot,
@@ -185,12 +183,12 @@ impl Proposals {
     }
 
     /// Sets the current time from the caller's monotonic clock. Used only for metrics.
-    pub fn set_now(&mut self, now_ms: u64) {
+    pub(crate) fn set_now(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
     }
 
     /// Queues a proposal and returns its sequence number.
-    pub fn add(&mut self, proposal: Proposal, tick: u64) -> u64 {
+    pub(crate) fn add(&mut self, proposal: Proposal, tick: u64) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
         let deadline_tick = Tick(tick.saturating_add(proposal.ttl_ticks));
@@ -222,7 +220,7 @@ impl Proposals {
     }
 
     /// Removes a proposal that was applied.
-    pub fn settle(&mut self, seq: u64) {
+    pub(crate) fn settle(&mut self, seq: u64) {
         self.applied_seq = self.applied_seq.max(seq);
         self.remove(seq);
     }
@@ -244,36 +242,24 @@ impl Proposals {
         }
     }
 
-    /// Whether a caller gains a larger batch by delaying the queued commands: they are small, and a recent entry is in flight.
-    /// This released method serves other crates. `consensus::batching` decides by the load instead.
-    pub fn is_batching(&self, tick: u64) -> bool {
-        let mut in_flight = self.pending.values().filter_map(|pending| pending.handed);
-        !self.has_large_batch() && in_flight.any(|attempt| tick.saturating_sub(attempt.tick.0) < MAX_BATCHING_TICKS)
-    }
-
     /// Whether the queued commands are large enough to be proposed immediately.
-    pub fn has_large_batch(&self) -> bool {
+    pub(crate) fn has_large_batch(&self) -> bool {
         self.queued_bytes >= MIN_BATCH_BYTES
     }
 
     /// Whether a caller waits for the result of the command.
-    pub fn is_awaited(&self, seq: u64) -> bool {
+    pub(crate) fn is_awaited(&self, seq: u64) -> bool {
         self.pending.get(&seq).is_some_and(Pending::is_awaited)
     }
 
     /// Counts the commands whose callers wait, among the newest `max` commands.
-    pub fn count_awaited(&self, max: usize) -> usize {
+    pub(crate) fn count_awaited(&self, max: usize) -> usize {
         self.pending.values().rev().take(max).filter(|pending| pending.is_awaited()).count()
     }
 
     /// Returns the number of pending proposals.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.pending.len()
-    }
-
-    /// Returns the number of commands that are proposed and not yet applied.
-    pub fn in_flight(&self) -> usize {
-        self.pending.len() - self.queue.len()
     }
 
     /// Returns the ticks since the oldest command in flight was last proposed, or 0.
@@ -283,12 +269,12 @@ impl Proposals {
     }
 
     /// Returns the number of commands that wait to be proposed.
-    pub fn queued(&self) -> usize {
+    pub(crate) fn queued(&self) -> usize {
         self.queue.len()
     }
 
     /// Removes expired and cancelled proposals and returns their sequence numbers.
-    pub fn expire(&mut self, tick: u64) -> Vec<u64> {
+    pub(crate) fn expire(&mut self, tick: u64) -> Vec<u64> {
         let expired: Vec<u64> = self
             .pending
             .iter()
@@ -323,7 +309,7 @@ impl Proposals {
     }
 
     /// Requeues commands that a later command has overtaken, or that were proposed in another term or `timeout` ticks ago (rule 18).
-    pub fn requeue(&mut self, term: Term, tick: u64, timeout: u64) {
+    pub(crate) fn requeue(&mut self, term: Term, tick: u64, timeout: u64) {
         let tick = Tick(tick);
         if mutant!(NewSequence) {
             return self.requeue_as_new(term, tick, timeout);
@@ -362,7 +348,7 @@ impl Proposals {
 
     /// Packs queued commands into an entry payload of at most `max_bytes` and marks them as proposed. A larger command gets its own entry.
     /// Returns `None` if no command is left.
-    pub fn pack(&mut self, max_bytes: usize, term: Term, tick: u64) -> Option<(Vec<u8>, Vec<u64>)> {
+    pub(crate) fn pack(&mut self, max_bytes: usize, term: Term, tick: u64) -> Option<(Vec<u8>, Vec<u64>)> {
         let low_water = self.pending.keys().next().copied().unwrap_or(self.next_seq);
         if self.queue.is_empty() {
             return None;
@@ -403,7 +389,7 @@ impl Proposals {
     }
 
     /// Requeues the commands of a packed entry that Raft dropped.
-    pub fn dropped(&mut self, seqs: &[u64]) {
+    pub(crate) fn dropped(&mut self, seqs: &[u64]) {
         for &seq in seqs {
             if let Some(pending) = self.pending.get_mut(&seq) {
                 pending.handed = None;
@@ -482,22 +468,14 @@ mod tests {
     }
 
     #[test]
-    fn only_small_commands_gain_from_waiting_for_a_recent_entry() {
+    fn only_large_commands_fill_a_batch() {
         let mut proposals = Proposals::new(7, 3);
         proposals.add(proposal("a", 100).0, 0);
-        assert!(!proposals.is_batching(0));
-        proposals.pack(1 << 20, 1, 0);
-        proposals.add(proposal("b", 100).0, 0);
-        assert!(proposals.is_batching(0));
-        assert!(!proposals.is_batching(MAX_BATCHING_TICKS));
-        proposals.settle(1);
-        assert!(!proposals.is_batching(0));
-
-        proposals.pack(1 << 20, 1, 0);
+        assert!(!proposals.has_large_batch());
         let mut large = proposal("c", 100).0;
         large.body = vec![0; MIN_BATCH_BYTES].into();
         proposals.add(large, 0);
-        assert!(!proposals.is_batching(0));
+        assert!(proposals.has_large_batch());
     }
 
     #[test]

@@ -10,7 +10,7 @@ const MAX_UNCONFIRMED: usize = 8;
 
 /// ReadIndex state of this member.
 #[derive(Debug)]
-pub struct Reads {
+pub(crate) struct Reads {
     member: u64,
     boot: u64,
     counter: u64,
@@ -31,7 +31,7 @@ struct Round {
 }
 
 impl Reads {
-    pub fn new(member: u64, boot: u64) -> Reads {
+    pub(crate) fn new(member: u64, boot: u64) -> Reads {
         Reads {
             member,
             boot,
@@ -45,21 +45,21 @@ impl Reads {
     }
 
     /// Queues a read for the next round. A read never joins a round that is already in flight (rule 16).
-    pub fn add(&mut self, token: u64) {
+    pub(crate) fn add(&mut self, token: u64) {
         self.waiting.push(token);
     }
 
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.rounds.is_empty()
     }
 
     /// Whether no further round can start. The limit counts tokens, because the repetition of many rounds is one round.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.rounds.iter().map(|round| round.tokens.len()).sum::<usize>() >= MAX_UNCONFIRMED
     }
 
     /// Starts a round for all waiting reads and returns its context, which is unique for each attempt (rule 17).
-    pub fn begin_round(&mut self, tick: Tick) -> Option<Vec<u8>> {
+    pub(crate) fn begin_round(&mut self, tick: Tick) -> Option<Vec<u8>> {
         if self.waiting.is_empty() || self.is_full() {
             return None;
         }
@@ -78,7 +78,7 @@ impl Reads {
     /// Completes the round with this context and returns (token, `index`) for its reads. Ignores contexts of abandoned rounds.
     ///
     /// The round also serves the reads of earlier rounds, because it started after their arrival (rule 16).
-    pub fn finish_round(&mut self, context: &[u8], index: LogIndex) -> Vec<(u64, LogIndex)> {
+    pub(crate) fn finish_round(&mut self, context: &[u8], index: LogIndex) -> Vec<(u64, LogIndex)> {
         let Some(position) = self.rounds.iter().position(|round| round.context == context) else {
             return Vec::new();
         };
@@ -97,7 +97,7 @@ impl Reads {
     ///
     /// The timeout stays between `least` and `most` ticks. It doubles after a timeout, and is otherwise twice the duration of the last
     /// confirmed round. With a fixed timeout, no round would complete on a high-latency network.
-    pub fn handle_tick(&mut self, tick: Tick, least: u64, most: u64) {
+    pub(crate) fn handle_tick(&mut self, tick: Tick, least: u64, most: u64) {
         self.now_tick = tick;
         let timeout = self.timeout.min(most).max(least);
         if self.rounds.front().is_some_and(|round| tick - round.since_tick > timeout) {
@@ -107,7 +107,7 @@ impl Reads {
     }
 
     /// Abandons all rounds if the term or leader has changed (rule 18).
-    pub fn watch_leader(&mut self, term: Term, leader: u64) {
+    pub(crate) fn watch_leader(&mut self, term: Term, leader: u64) {
         if self.leadership != (term, leader) {
             self.leadership = (term, leader);
             self.timeout = 0;

@@ -5,7 +5,7 @@ use raft::eraftpb::{HardState, Message, MessageType};
 
 use super::units::{LogIndex, ReadyNumber, Term};
 use super::{Consensus, Persist};
-use crate::storage::wal::LogStart;
+use crate::wal::LogStart;
 
 impl Consensus {
     pub(super) fn handle_ready(&mut self) {
@@ -116,11 +116,10 @@ impl Consensus {
 
 #[cfg(test)]
 mod tests {
-    use raft::eraftpb::{ConfState, HardState};
-
     use super::super::{Consensus, Input, LogImage, Options};
     use crate::state::LogPosition;
-    use crate::storage::wal::{LogStart, Recovered};
+    use crate::wal::{LogStart, Recovered};
+    use raft::eraftpb::{ConfState, HardState};
 
     /// A sole voter elects itself within one call, and has a learner to send to.
     fn sole_voter_with_a_learner() -> Consensus {

@@ -108,7 +108,7 @@ impl Consensus {
     }
 
     /// Whether a member hangs, or lags and has reported a long wait. The verdict needs several seconds.
-    pub fn may_be_hung(&self, id: u64) -> bool {
+    pub(crate) fn may_be_hung(&self, id: u64) -> bool {
         let due = self.last_index_before(self.options.election_ticks);
         let lags = self.node.raft.prs().get(id).is_some_and(|progress| progress.matched < due);
         self.health().of(id).is_some_and(|found| found.is_hung()) || (lags && self.health.reports_long_wait(id))

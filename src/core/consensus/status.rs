@@ -8,7 +8,7 @@ use super::progress::PeerProgress;
 use super::units::{LogIndex, Term, Tick};
 use super::validate::Implausible;
 use super::witness::is_on_standby;
-use crate::storage::wal::LogStart;
+use crate::wal::LogStart;
 
 /// A member that has applied all but this many committed entries can be ready.
 pub const CAUGHT_UP_ENTRIES: u64 = 1000;
@@ -63,7 +63,7 @@ pub struct View {
 
 impl Consensus {
     /// Returns the entries of the log that are not applied, including uncommitted entries.
-    pub fn unapplied_entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+    pub(crate) fn unapplied_entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
         self.node.store().cached_after(self.delivery.applied_index())
     }
 

@@ -1,4 +1,4 @@
-//! Names for the numbers of the consensus layer. Released signatures contain only the aliases, which are `u64`.
+//! Names for the numbers of the consensus layer.
 
 use std::ops::{Add, AddAssign, Sub};
 
@@ -10,7 +10,7 @@ pub(crate) type LogIndex = u64;
 
 /// A point in time, counted in ticks since the start of the process. A duration is a `u64` whose name ends in `ticks`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Tick(pub(crate) u64);
+pub struct Tick(pub(crate) u64);
 
 impl Add<u64> for Tick {
     type Output = Tick;

@@ -13,10 +13,10 @@ use super::units::{LogIndex, Term};
 pub struct Implausible(&'static str);
 
 /// Evidence of data loss: the commit index in a heartbeat never exceeds the index that the receiver synced and acknowledged.
-pub const LOST_LOG: Implausible = Implausible("a heartbeat commits entries that this member acknowledged and does not have");
+pub(crate) const LOST_LOG: Implausible = Implausible("a heartbeat commits entries that this member acknowledged and does not have");
 
 /// Validates a message against the local Raft state. Identity, cluster and membership were checked on receipt.
-pub fn check(node: &RawNode<LogCache>, message: &Message) -> Result<(), Implausible> {
+pub(crate) fn check(node: &RawNode<LogCache>, message: &Message) -> Result<(), Implausible> {
     check_term(message)?;
     let last_index = node.raft.raft_log.last_index();
     // A leader sends entries before its own sync, so their acknowledgement can arrive after a crash has removed them from its log.
@@ -52,7 +52,7 @@ pub fn check(node: &RawNode<LogCache>, message: &Message) -> Result<(), Implausi
 }
 
 /// Rejects a snapshot without keys unless this member is a witness.
-pub fn check_role(message: &Message, is_witness: bool) -> Result<(), Implausible> {
+pub(crate) fn check_role(message: &Message, is_witness: bool) -> Result<(), Implausible> {
     if message.get_msg_type() == MessageType::MsgSnapshot && message.priority == WITNESS_MARK && !is_witness {
         return Err(Implausible("a snapshot for a witness"));
     }

@@ -107,7 +107,7 @@ impl Consensus {
     }
 
     /// Ends standby for at least an election timeout, in preparation for a membership change.
-    pub fn wake_witnesses(&mut self) {
+    pub(crate) fn wake_witnesses(&mut self) {
         if self.prepare_standby() {
             self.standby.needed_at = self.tick;
             for id in self.witnesses() {
@@ -118,7 +118,7 @@ impl Consensus {
     }
 
     /// Returns the highest index that this leader has let a witness skip in its term.
-    pub fn skipped_by_witnesses(&self) -> LogIndex {
+    pub(crate) fn skipped_by_witnesses(&self) -> LogIndex {
         match self.standby.term == self.node.raft.term {
             true => self.standby.skipped_to,
             false => 0,
@@ -276,7 +276,7 @@ impl Consensus {
 
     /// Starts the transfer of a snapshot without keys, after [`Effects::witness_snapshots`](super::Effects::witness_snapshots). Returns
     /// Raft's message, or `None` if the snapshot must not be sent. The caller reports [`Input::SnapshotSent`](super::Input::SnapshotSent).
-    pub fn begin_witness_snapshot(&mut self, to: u64, position: &LogPosition) -> Option<Message> {
+    pub(crate) fn begin_witness_snapshot(&mut self, to: u64, position: &LogPosition) -> Option<Message> {
         let conf = &position.conf_state;
         // Raft ignores a snapshot that does not contain the receiver.
         let has_receiver = [&conf.voters, &conf.learners, &conf.voters_outgoing]

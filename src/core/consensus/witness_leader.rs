@@ -46,7 +46,7 @@ pub(super) struct Candidacy {
 
 impl Consensus {
     /// Whether this member is a witness and the leader. Its log must not grow, so that a data member can catch up.
-    pub fn is_leading_witness(&self) -> bool {
+    pub(crate) fn is_leading_witness(&self) -> bool {
         self.options.witness && self.is_leader()
     }
 

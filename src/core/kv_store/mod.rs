@@ -1,4 +1,4 @@
-//! Storage engines of the state machine: the ordered, byte-keyed [`KvStore`] trait and its three implementations.
+//! Step 4: the ordered, byte-keyed [`KvStore`] of the state machine, and the [`MemoryStore`]. `metcd-storage` has the engines on disk.
 //!
 //! *Invariants*
 //! - [`KvStore::write`] is atomic across a crash. A concurrent reader can see only the first changes of a large batch.
@@ -9,35 +9,19 @@
 //! - Engines are unaware of revisions and need no snapshots of their own. Reads are consistent because records are immutable and carry
 //!   their revision (see [`crate::state`]).
 
-mod files;
-mod member;
 mod memory;
 mod monitored;
-mod open;
-#[cfg(feature = "rocksdb")]
-mod rocksdb;
-mod scratch;
-mod sled;
-mod tagged;
-
-#[cfg(test)]
-mod conformance;
 
 use std::{ops::Bound, ops::ControlFlow, sync::Arc};
 
-pub(crate) use files::{adopt, discard_at_next_open, has_failed_read, remove_other_engines, stored_backend};
-pub(crate) use member::{MemberStore, SpaceNeed};
-pub use memory::MemoryStore;
+pub use memory::{MemoryStore, OPS_PER_HOLD, PackedTable, SMALL_PAGE, Step};
 pub(crate) use monitored::Monitored;
-pub(crate) use open::open_unchecked;
-pub use open::{check, open};
-pub use scratch::Scratch;
 
 /// Maximum length of a record key. A user key has at most 4 KiB, escaping can double it, and the revision is appended.
 pub const MAX_KEY_BYTES: usize = 12 * 1024;
 
 /// No write takes effect between the first records of a descending scan, up to this number.
-pub(crate) const ATOMIC_SCAN_RECORDS: usize = 256;
+pub const ATOMIC_SCAN_RECORDS: usize = 256;
 
 /// A separate key space of the store, sorted in byte order. Engines can implement it with a prefix byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,7 +62,6 @@ pub const TABLES: [Table; 9] = [
 
 /// One change in a [`WriteBatch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum Op {
     /// Sets `key` to `value`, replacing any existing value.
     Put { table: Table, key: Vec<u8>, value: Arc<[u8]> },
@@ -124,7 +107,7 @@ impl WriteBatch {
 }
 
 /// Enforces [`MAX_KEY_BYTES`] before any change is made.
-fn check_keys(batch: &WriteBatch) -> Result<(), StoreError> {
+pub fn check_keys(batch: &WriteBatch) -> Result<(), StoreError> {
     match batch.ops.iter().find(|op| op.key().len() > MAX_KEY_BYTES) {
         Some(op) => Err(StoreError::Engine(format!(
             "a key of {} bytes is over the limit of {MAX_KEY_BYTES}",
@@ -151,7 +134,6 @@ pub type Visitor<'a> = &'a mut (dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a)
 
 /// A local engine failure. It stops the member if apply meets it, and is never the result of a command.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum StoreError {
     /// An I/O operation failed.
     #[error("store: {what}: {source}")]

@@ -15,7 +15,7 @@ const SHORTAGES: [&str; 4] = [
 
 impl StoreError {
     /// Whether the files or the disk of this member are the cause, so that another member can serve the same read.
-    pub(crate) fn is_fault_of_disk(&self) -> bool {
+    pub fn is_fault_of_disk(&self) -> bool {
         match self {
             StoreError::Corrupt(_) => true,
             StoreError::Io { source, .. } if source.kind() == std::io::ErrorKind::OutOfMemory => false,

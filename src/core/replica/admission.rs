@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::replication::consensus::View;
+use crate::consensus::View;
 use crate::state::StateReader;
 use crate::state::command::MemberRecord;
 use crate::state::reader::Admission;
@@ -36,11 +36,11 @@ pub const MEMBER_REMOVED: &str = "member_removed";
 /// Error code for a sender whose ID is registered with another data directory.
 pub const REINCARNATED: &str = "member_reincarnated";
 /// Error code for a sender that the receiver does not know, or not yet.
-pub(crate) const UNKNOWN: &str = "unknown_member";
+pub const UNKNOWN: &str = "unknown_member";
 /// Error code for a sender with another URL than that of `member add`. Unlike [`UNKNOWN`], it needs an operator and causes a warning.
-pub(crate) const PEER_URL_MISMATCH: &str = "peer_url_mismatch";
+pub const PEER_URL_MISMATCH: &str = "peer_url_mismatch";
 /// Error code for a removed sender whose vote can still be needed.
-pub(crate) const LEAVING: &str = "member_leaving";
+pub const LEAVING: &str = "member_leaving";
 
 /// Identity of the sender, from the request headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

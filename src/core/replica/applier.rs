@@ -53,7 +53,7 @@ impl Applier {
     /// Like [`apply`](Self::apply), but leaves the rest of a run that changes many records. Also returns the number of applied entries.
     ///
     /// A batch needs several times the memory of its records, and one run of a replay or of a lagging member can delete all keys.
-    pub(crate) fn apply_part(&mut self, run: &[Entry], pulse: &dyn Fn()) -> Result<(ApplyResults, usize), StateError> {
+    pub fn apply_part(&mut self, run: &[Entry], pulse: &dyn Fn()) -> Result<(ApplyResults, usize), StateError> {
         let results = self.state.apply_within(run, MAX_BATCH_RECORDS, pulse)?;
         let applied_index = self.state.reader().applied_index();
         Ok((self.sort_out(results), run.partition_point(|entry| entry.index <= applied_index)))
@@ -111,13 +111,11 @@ impl Applier {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use prost::Message as _;
-
     use super::*;
+    use crate::kv_store::MemoryStore;
     use crate::state::command::{Body, Command, EntryPayload, MemberRecord, Put};
-    use crate::storage::store::MemoryStore;
+    use prost::Message as _;
+    use std::sync::Arc;
 
     fn puts(index: u64, numbers: std::ops::Range<u64>) -> Entry {
         let put = |seq: u64| Command {

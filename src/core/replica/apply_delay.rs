@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::replication::consensus::LogIndex;
+use crate::consensus::LogIndex;
 
 /// Entries that are queued within this time are measured together.
 const RESOLUTION_MS: u64 = 10;

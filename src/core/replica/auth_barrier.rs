@@ -5,7 +5,7 @@
 
 use raft::eraftpb::Entry;
 
-use crate::replication::consensus::{LogIndex, Term};
+use crate::consensus::{LogIndex, Term};
 use crate::state::auth::command::{AuthChange, AuthCommand};
 use crate::state::{StateReader, probe};
 

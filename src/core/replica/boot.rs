@@ -6,7 +6,7 @@
 const SALT_BITS: u32 = 16;
 
 /// Returns the ID of start number `count` (from 1), or `None` on overflow. IDs increase with the count.
-pub(super) fn boot_id(count: u64, salt: u16) -> Option<u64> {
+pub fn boot_id(count: u64, salt: u16) -> Option<u64> {
     let id = count << SALT_BITS;
     (id >> SALT_BITS == count).then_some(id | u64::from(salt))
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::replication::consensus::{LogIndex, PeerProgress, Tick};
+use crate::consensus::{LogIndex, PeerProgress, Tick};
 
 /// An installation can take this multiple of the time of its transfer.
 const PATIENCE: u64 = 30;

@@ -8,7 +8,7 @@ use super::copies::{Objection, Replacement, Roster};
 use super::reconcile::conf_change;
 use super::request::conflict;
 use super::{LeaderError, Replica};
-use crate::replication::consensus::ConfChangeError;
+use crate::consensus::ConfChangeError;
 use crate::state::command::MembershipChange;
 use crate::state::outcome::ConflictCode;
 use crate::state::{facts, level};

@@ -5,7 +5,7 @@
 //! their own queue (`leases`), because they also need a quorum.
 
 use super::{LeaderError, LeaderRequest, Replica};
-use crate::replication::consensus::{LogIndex, Term};
+use crate::consensus::{LogIndex, Term};
 
 /// A request that this member has received as the leader.
 #[derive(Debug)]

@@ -7,9 +7,8 @@ use std::task::Poll;
 use super::change::PendingConfChange;
 use super::reconcile::{Reconciler, Step, sound_successor};
 use super::{Fatal, Job, LeaderError, Replica};
-use crate::datadir;
-use crate::replication::consensus::proposals::{Gate, Proposal};
-use crate::replication::consensus::{Role, View};
+use crate::consensus::proposals::{Gate, Proposal};
+use crate::consensus::{Role, View};
 use crate::state::command::{Body, Command, HashReport, MemberUpdate, MembershipChange};
 use crate::state::level;
 
@@ -164,7 +163,7 @@ impl<F> Replica<F> {
             return;
         };
         let known_boot = self.reader.boots().get(&self.options.id).copied();
-        if known_boot.is_some_and(|known| datadir::is_outdated(self.options.boot, known)) {
+        if known_boot.is_some_and(|known| super::boot::is_outdated(self.options.boot, known)) {
             self.jobs.push(Job::Stop(Fatal::older_copy()));
             return;
         }

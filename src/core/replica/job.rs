@@ -3,11 +3,11 @@
 use raft::eraftpb::{Entry, Message};
 
 use super::{AuthBarrier, LeaderError, LeaderReply, LeaderRequest};
-use crate::datadir::advertised::AdvertisedInfo;
-use crate::replication::consensus::log::FetchRequest;
-use crate::replication::consensus::{LogIndex, Persist};
+use crate::consensus::log::FetchRequest;
+use crate::consensus::{LogIndex, Persist};
+use crate::replica::AdvertisedInfo;
 use crate::state::SnapshotView;
-use crate::storage::wal::LogStart;
+use crate::wal::LogStart;
 
 /// An action for the runtime. `F` is the runtime's handle to a received snapshot file.
 pub enum Job<F> {
@@ -130,7 +130,7 @@ impl Fatal {
     }
 
     /// Creates the error for a data directory that lacks acknowledged data.
-    pub fn outdated(reason: &str) -> Fatal {
+    pub(crate) fn outdated(reason: &str) -> Fatal {
         Fatal {
             reason: reason.to_owned(),
             verdict: Verdict::Outdated,

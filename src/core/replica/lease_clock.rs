@@ -24,7 +24,7 @@ const RELEASED_PER_TICK: usize = 2_000;
 
 /// Result of a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RenewOutcome {
+pub(crate) enum RenewOutcome {
     /// The lease was renewed.
     Renewed { ttl_ms: u64 },
     /// No such lease.
@@ -39,7 +39,7 @@ pub enum RenewOutcome {
 
 /// The recorded expiry that a new leader finds.
 #[derive(Debug, Clone, Copy)]
-pub struct Inherited {
+pub(crate) struct Inherited {
     pub left_ms: u64,
     pub record: Record,
     /// The record would delay a punctual holder.
@@ -48,7 +48,7 @@ pub struct Inherited {
 
 /// A lease whose expiry must be recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Unrenewed {
+pub(crate) struct Unrenewed {
     pub id: u64,
     pub ttl_ms: u64,
     pub ends_ms: u64,
@@ -74,7 +74,7 @@ impl Class {
 
 /// An expiry that the replicated state has, or that a proposal can still add.
 #[derive(Debug, Clone, Copy)]
-pub struct Record {
+pub(crate) struct Record {
     /// The last cluster time at which the record covers a renewal.
     covers_until_ms: u64,
     /// After a late renewal of any lease, an extended record replaces it.
@@ -86,7 +86,7 @@ pub struct Record {
 }
 
 impl Record {
-    pub fn new(covers_until_ms: u64, is_extensible: bool) -> Record {
+    pub(crate) fn new(covers_until_ms: u64, is_extensible: bool) -> Record {
         Record {
             covers_until_ms,
             is_extensible,
@@ -121,7 +121,7 @@ struct Running {
 
 /// Expiry times of all leases. Empty except on the leader.
 #[derive(Debug, Default)]
-pub struct LeaseClock {
+pub(crate) struct LeaseClock {
     term: Option<u64>,
     leases: BTreeMap<u64, Running>,
     /// (expiry time, ID), ordered so that a tick visits only expired leases.
@@ -152,18 +152,18 @@ pub struct LeaseClock {
 
 impl LeaseClock {
     /// Returns the term in which the clock runs.
-    pub fn term(&self) -> Option<u64> {
+    pub(crate) fn term(&self) -> Option<u64> {
         self.term
     }
 
     /// Starts the clock on a leader that has applied an entry of its term. The existing leases must then be [loaded](Self::load).
-    pub fn lead(&mut self, term: u64) {
+    pub(crate) fn lead(&mut self, term: u64) {
         self.step_down();
         self.term = Some(term);
     }
 
     /// Adds a lease that was granted before this leader's term.
-    pub fn load(&mut self, lease: &LeaseInfo, inherited: Option<Inherited>, now_ms: u64) {
+    pub(crate) fn load(&mut self, lease: &LeaseInfo, inherited: Option<Inherited>, now_ms: u64) {
         // A renewal or a new grant has added it.
         if self.leases.contains_key(&lease.id) {
             return;
@@ -183,12 +183,12 @@ impl LeaseClock {
     }
 
     /// Stops the clock and discards all expiry times.
-    pub fn step_down(&mut self) {
+    pub(crate) fn step_down(&mut self) {
         *self = LeaseClock::default();
     }
 
     /// Tracks an applied grant or removal.
-    pub fn handle(&mut self, change: LeaseChange, now_ms: u64) {
+    pub(crate) fn handle(&mut self, change: LeaseChange, now_ms: u64) {
         if self.term.is_none() {
             return;
         }
@@ -253,12 +253,12 @@ impl LeaseClock {
     }
 
     /// Returns whether the lease is tracked.
-    pub fn contains(&self, id: u64) -> bool {
+    pub(crate) fn contains(&self, id: u64) -> bool {
         self.leases.contains_key(&id)
     }
 
     /// Resets the remaining TTL to the full TTL, or to `left_ms` if that is shorter. `cluster_ms` returns the time that a record must cover.
-    pub fn renew(&mut self, id: u64, left_ms: Option<u64>, now_ms: u64, cluster_ms: impl Fn() -> u64) -> RenewOutcome {
+    pub(crate) fn renew(&mut self, id: u64, left_ms: Option<u64>, now_ms: u64, cluster_ms: impl Fn() -> u64) -> RenewOutcome {
         if self.term.is_none() {
             return RenewOutcome::NotLeader;
         }
@@ -282,7 +282,7 @@ impl LeaseClock {
     }
 
     /// Postpones the expiry while a renewal waits for its confirmation. If the renewal times out at `deadline_ms`, the TTL starts then.
-    pub fn hold(&mut self, id: u64, left_ms: Option<u64>, deadline_ms: u64) {
+    pub(crate) fn hold(&mut self, id: u64, left_ms: Option<u64>, deadline_ms: u64) {
         if let Some(lease) = self.leases.get(&id)
             && lease.expiring.is_none()
             && lease.ttl_ms != 0
@@ -306,7 +306,7 @@ impl LeaseClock {
 
     /// Notes that a renewal waits for a withdrawal. It is late if its record is extensible. Otherwise the record is kept, or the
     /// grant was slow.
-    pub fn note_waiting_renewal(&mut self, id: u64, now_ms: u64) {
+    pub(crate) fn note_waiting_renewal(&mut self, id: u64, now_ms: u64) {
         if let Some(lease) = self.leases.get(&id)
             && lease.record.is_some_and(|record| record.is_extensible)
             && !mutant!(WithdrawEachRecord)
@@ -348,12 +348,12 @@ impl LeaseClock {
     }
 
     /// Returns whether new records must be extended ones.
-    pub fn has_late_holder(&self, now_ms: u64) -> bool {
+    pub(crate) fn has_late_holder(&self, now_ms: u64) -> bool {
         now_ms < self.late_holder_until_ms
     }
 
     /// After a late renewal, requests the withdrawal of at most `max` extensible records. Their leases are then recorded again.
-    pub fn extend_records(&mut self, max: usize, now_ms: u64) {
+    pub(crate) fn extend_records(&mut self, max: usize, now_ms: u64) {
         if !self.has_late_holder(now_ms) {
             return;
         }
@@ -373,7 +373,7 @@ impl LeaseClock {
     }
 
     /// Returns at most `max` leases without a record that this leader has not seen renewed in time.
-    pub fn unrenewed(&self, max: usize, now_ms: u64) -> Vec<Unrenewed> {
+    pub(crate) fn unrenewed(&self, max: usize, now_ms: u64) -> Vec<Unrenewed> {
         let describe = |&(missed_ms, id): &(u64, u64)| {
             let lease = self.leases.get(&id)?;
             Some(Unrenewed {
@@ -391,12 +391,12 @@ impl LeaseClock {
     }
 
     /// Notes a record that the state has or can get.
-    pub fn note_record(&mut self, id: u64, record: Record) {
+    pub(crate) fn note_record(&mut self, id: u64, record: Record) {
         self.update(id, |lease| lease.record = Some(record));
     }
 
     /// Notes a record that covers renewals up to the cluster time `covers_until_ms`, and requests its withdrawal.
-    pub fn note_premature_record(&mut self, id: u64, covers_until_ms: u64) {
+    pub(crate) fn note_premature_record(&mut self, id: u64, covers_until_ms: u64) {
         if self.contains(id) {
             self.note_record(id, Record::new(covers_until_ms, false));
             self.unwanted.insert(id);
@@ -409,23 +409,23 @@ impl LeaseClock {
     }
 
     /// Notes that the requested withdrawals must not wait for the next tick.
-    pub fn hurry_withdrawal(&mut self) {
+    pub(crate) fn hurry_withdrawal(&mut self) {
         self.is_withdrawal_urgent = true;
     }
 
     /// See [`hurry_withdrawal`](Self::hurry_withdrawal).
-    pub fn is_withdrawal_urgent(&self) -> bool {
+    pub(crate) fn is_withdrawal_urgent(&self) -> bool {
         self.is_withdrawal_urgent
     }
 
     /// Returns the leases for the next withdrawal.
-    pub fn take_unwanted_records(&mut self) -> BTreeSet<u64> {
+    pub(crate) fn take_unwanted_records(&mut self) -> BTreeSet<u64> {
         self.is_withdrawal_urgent = false;
         std::mem::take(&mut self.unwanted)
     }
 
     /// Notes that the proposal `seq` withdraws the records of these leases.
-    pub fn begin_withdrawal(&mut self, ids: &BTreeSet<u64>, seq: u64) {
+    pub(crate) fn begin_withdrawal(&mut self, ids: &BTreeSet<u64>, seq: u64) {
         for id in ids {
             if let Some(Running { record: Some(record), .. }) = self.leases.get_mut(id) {
                 record.withdrawal = Some(seq);
@@ -434,7 +434,7 @@ impl LeaseClock {
     }
 
     /// Notes that the proposal `seq` is in the log, after entries with timestamps up to `cluster_ms`.
-    pub fn note_appended(&mut self, ids: &BTreeSet<u64>, seq: u64, cluster_ms: u64) {
+    pub(crate) fn note_appended(&mut self, ids: &BTreeSet<u64>, seq: u64, cluster_ms: u64) {
         for id in ids {
             // A leader that lacks the withdrawal continues at `cluster_ms` at the latest.
             if let Some(Running { record: Some(record), .. }) = self.leases.get_mut(id)
@@ -447,7 +447,7 @@ impl LeaseClock {
     }
 
     /// Notes that the proposal `seq` was applied or has timed out.
-    pub fn end_withdrawal(&mut self, ids: &BTreeSet<u64>, seq: u64, is_applied: bool) {
+    pub(crate) fn end_withdrawal(&mut self, ids: &BTreeSet<u64>, seq: u64, is_applied: bool) {
         for &id in ids {
             let Some(record) = self.record_of(id) else { continue };
             // The ID can have been granted again since the proposal.
@@ -463,14 +463,14 @@ impl LeaseClock {
     }
 
     /// Returns the earliest recorded expiry.
-    pub fn next_recorded_end(&self) -> Option<u64> {
+    pub(crate) fn next_recorded_end(&self) -> Option<u64> {
         self.recorded_by_end.first().map(|(ends_ms, _)| *ends_ms)
     }
 
     /// Returns at most `max` leases that expired up to `settled_ms`, and the leases whose deletion needs another step. A lease that still
     /// exists after `retry_ms` is returned again. `keys_of` counts the keys of a lease. Expiries pause while about [`STEP_KEYS`] keys wait
     /// for their deletion, so that other commands can run in between.
-    pub fn take_expired(
+    pub(crate) fn take_expired(
         &mut self,
         (settled_ms, now_ms): (u64, u64),
         max: usize,
@@ -506,12 +506,12 @@ impl LeaseClock {
     }
 
     /// Returns whether expiries waited for the deletion of earlier keys, and can continue now.
-    pub fn can_continue(&self) -> bool {
+    pub(crate) fn can_continue(&self) -> bool {
         (self.is_paused || !self.unfinished.is_empty()) && self.expiring_keys < STEP_KEYS
     }
 
     /// Returns the remaining TTL of a tracked lease.
-    pub fn remaining_ms(&self, id: u64, now_ms: u64) -> Option<u64> {
+    pub(crate) fn remaining_ms(&self, id: u64, now_ms: u64) -> Option<u64> {
         let lease = self.leases.get(&id)?;
         let remaining_ms = lease.ends_ms.saturating_sub(now_ms).min(lease.ttl_ms);
         Some(if lease.expiring.is_some() { 0 } else { remaining_ms })

@@ -23,12 +23,12 @@ use std::sync::Arc;
 use raft::eraftpb::Entry;
 
 use self::appended::{Payload, Unapplied};
-pub(crate) use self::records::is_kept_record;
+pub use self::records::is_kept_record;
 use super::apply_delay::ApplyDelay;
 use super::lease_clock::{LeaseClock, RenewOutcome};
 use super::{LeaderError, LeaderReply, Replica};
-use crate::replication::consensus::proposals::Proposal;
-use crate::replication::consensus::{Input, LogIndex, Term, View};
+use crate::consensus::proposals::Proposal;
+use crate::consensus::{Input, LogIndex, Term, View};
 use crate::state::command::{Body, Command, LeaseExpire, Stamp};
 use crate::state::lease::{LeaseChange, STEP_KEYS};
 use crate::state::level;

@@ -14,7 +14,7 @@ use super::reconcile::{Unfit, check_learner};
 use super::request::conflict;
 use super::transfer::{RESPONSE_MARGIN_MS, TARGET_RESPONSE_MS, Transfer};
 use super::{LeaderError, LeaderReply, LeaderRequest, NewMember, Replica};
-use crate::config::MAX_MEMBER_ID;
+use crate::replica::MAX_MEMBER_ID;
 use crate::state::StateReader;
 use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
 use crate::state::outcome::ConflictCode;

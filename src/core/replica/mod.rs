@@ -2,7 +2,7 @@
 //!
 //! The replica makes all decisions of a member: the order of effects, snapshot transfer, log compaction, periodic maintenance ([`duties`]),
 //! leader requests and membership changes ([`membership`]). It uses no threads, channels, clocks or disks.
-//! [`crate::replication::raft_loop`] executes the jobs on threads and tasks, and the simulation (`tests/sim`) executes them on simulated
+//! [`metcd_server::raft_loop`] executes the jobs on threads and tasks, and the simulation (`tests/sim`) executes them on simulated
 //! machines.
 //!
 //! *Invariants*
@@ -13,9 +13,11 @@
 //! Debug builds check the bookkeeping after each step, tick and drain.
 
 pub mod admission;
+mod advertised;
 pub mod applier;
 mod apply_delay;
 mod auth_barrier;
+pub mod boot;
 mod calls;
 mod catch_up;
 mod change;
@@ -26,7 +28,7 @@ mod duties;
 mod job;
 mod lease_clock;
 mod leases;
-pub mod membership;
+pub(crate) mod membership;
 pub mod reconcile;
 mod request;
 mod retention;
@@ -39,21 +41,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, HardState, Message};
 
+pub use advertised::{Advertised, AdvertisedInfo};
 pub use auth_barrier::AuthBarrier;
 pub use job::{ApplyJob, CheckpointJob, Fatal, Job, LogJob, Verdict};
-pub(crate) use leases::is_kept_record;
+pub use leases::is_kept_record;
 pub use request::{LeaderError, LeaderReply, LeaderRequest, NewMember};
 pub use steady::SteadyClock;
 
-use crate::datadir::advertised::{Advertised, AdvertisedInfo};
-use crate::replication::consensus::log::FetchRequest;
-use crate::replication::consensus::proposals::Proposal;
-use crate::replication::consensus::{Consensus, Effects, Input, LogIndex, PeerProgress, Term, Tick, View, Vitals, is_response};
+use crate::consensus::log::FetchRequest;
+use crate::consensus::proposals::Proposal;
+use crate::consensus::{Consensus, Effects, Input, LogIndex, PeerProgress, Term, Tick, View, Vitals, is_response};
 use crate::state::command::HashReport;
 use crate::state::lease::LeaseChange;
-use crate::state::level;
-use crate::state::{SnapshotView, StateReader};
-use crate::storage::wal::LogStart;
+use crate::state::{SnapshotView, StateReader, level};
+use crate::wal::LogStart;
+
+/// Largest member ID. IDs must be exact in JSON parsers that represent numbers as doubles.
+pub const MAX_MEMBER_ID: u64 = (1 << 53) - 1;
 
 /// Static configuration of the replica, in addition to the consensus options.
 #[derive(Debug)]
@@ -424,12 +428,6 @@ impl<F> Replica<F> {
     /// Whether lease renewals need a ReadIndex round in the next [`drain`](Self::drain).
     pub fn wants_read(&self) -> bool {
         self.leases.has_waiting()
-    }
-
-    /// Whether followers lacked the commit index at the last [`drain`](Self::drain). They get it with the next append, or with the
-    /// drain at [`batch_deadline_ms`](Self::batch_deadline_ms).
-    pub fn is_commit_unannounced(&self) -> bool {
-        self.core.is_commit_unannounced()
     }
 
     /// Returns the time at which [`drain`](Self::drain) must be called for requests that wait for a larger batch.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
-use crate::replication::consensus::{PeerProgress, View, select_successor};
+use crate::consensus::{PeerProgress, View, select_successor};
 use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
 
 /// Number of consecutive checks in which a learner must be caught up before promotion.
@@ -93,21 +93,6 @@ pub fn sound_successor(own_id: u64, view: &View, peers: &[PeerProgress], is_soun
     select_successor(own_id, &view.voters, peers, is_sound)
 }
 
-/// Selects a successor for a leader that a majority of voters cannot reach. Their responses keep it leader, but their forwarded requests
-/// are lost. Returns `None` if fewer voters are affected, because they could not form a quorum without the leader.
-///
-/// A released path. The server uses the health verdict instead.
-pub fn successor_when_unreachable(own_id: u64, view: &View, peers: &[PeerProgress], unreached_by: &[u64]) -> Option<u64> {
-    let cut_off = view
-        .voters
-        .iter()
-        .filter(|&&voter| voter != own_id && unreached_by.contains(&voter));
-    if cut_off.count() <= view.voters.len() / 2 {
-        return None;
-    }
-    sound_successor(own_id, view, peers, |id| unreached_by.contains(&id))
-}
-
 fn best_successor(own_id: u64, view: &View, peers: &[PeerProgress]) -> Option<u64> {
     sound_successor(own_id, view, peers, |_| true)
 }
@@ -132,7 +117,7 @@ fn advance(own_id: u64, view: &View, peers: &[PeerProgress], learner: &MemberRec
 }
 
 /// Converts a membership change to a Raft configuration change. Joint consensus is used if a single step is not enough.
-pub fn conf_change(change: &MembershipChange) -> ConfChangeV2 {
+pub(crate) fn conf_change(change: &MembershipChange) -> ConfChangeV2 {
     let single = |kind: ConfChangeType, node_id: u64| ConfChangeSingle {
         change_type: kind,
         node_id,
@@ -151,7 +136,7 @@ pub fn conf_change(change: &MembershipChange) -> ConfChangeV2 {
 
 /// The reason why a learner cannot be promoted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unfit {
+pub(crate) enum Unfit {
     /// The leader cannot reach the learner.
     Silent,
     /// The learner lags too far.
@@ -160,13 +145,8 @@ pub enum Unfit {
     CutOff,
 }
 
-/// The released form of [`check_learner`]. The progress of a peer now states whether it lags, so the view is not needed.
-pub fn check_fitness(_view: &View, peers: &[PeerProgress], id: u64) -> Result<(), Unfit> {
-    check_learner(peers, id)
-}
-
 /// Checks that a learner is connected in both directions, does not lag and is not receiving a snapshot. `copies` has the last word.
-pub fn check_learner(peers: &[PeerProgress], id: u64) -> Result<(), Unfit> {
+pub(crate) fn check_learner(peers: &[PeerProgress], id: u64) -> Result<(), Unfit> {
     let peer = peers.iter().find(|peer| peer.id == id && peer.active).ok_or(Unfit::Silent)?;
     if peer.snapshot || peer.match_index == 0 || (peer.lags && !mutant!(PromoteLagging)) {
         return Err(Unfit::Behind);
@@ -177,8 +157,8 @@ pub fn check_learner(peers: &[PeerProgress], id: u64) -> Result<(), Unfit> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::consensus::Role;
-    use crate::storage::wal::LogStart;
+    use crate::consensus::Role;
+    use crate::wal::LogStart;
 
     /// Returns the view of a leader with these voters and a learner.
     fn leading(voters: &[u64]) -> View {
@@ -226,31 +206,6 @@ mod tests {
         let view = leading(&[1, 2, 3, 4, 5]);
         assert_eq!(sound_successor(1, &view, &peers, |id| id != 2), Some(3));
         assert_eq!(sound_successor(1, &view, &peers, |id| id == 4), None, "member 4 is unreachable");
-    }
-
-    #[test]
-    fn leader_unreachable_by_a_majority_transfers_to_that_majority() {
-        let peer = |id, match_index| PeerProgress {
-            id,
-            lags: false,
-            match_index,
-            active: true,
-            snapshot: false,
-            reaches_leader: true,
-            impairment: None,
-            witness: false,
-            keeps_up: true,
-            round_trip_ms: None,
-        };
-        let peers = [peer(1, 9), peer(2, 9), peer(3, 8), peer(4, 7), peer(5, 9)];
-        let to = |voters: &[u64], by: &[u64]| successor_when_unreachable(1, &leading(voters), &peers, by);
-        assert_eq!(to(&[1, 2, 3], &[]), None);
-        assert_eq!(to(&[1, 2, 3], &[3]), None, "2 and 3 may be unable to reach each other");
-        assert_eq!(to(&[1, 2, 3], &[2, 3]), Some(2));
-        assert_eq!(to(&[1, 2], &[2]), None, "member 2 is not a majority");
-        assert_eq!(to(&[1, 2, 3, 4, 5], &[3, 4]), None);
-        assert_eq!(to(&[1, 2, 3, 4, 5], &[3, 4, 9]), None, "9 does not vote");
-        assert_eq!(to(&[1, 2, 3, 4, 5], &[3, 4, 5]), Some(5));
     }
 
     /// Returns the view of a leader at index 2000, and members in which learner 4 replaces member 3.

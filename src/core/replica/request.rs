@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::replication::consensus::PeerProgress;
+use crate::consensus::PeerProgress;
 use crate::state::outcome::ConflictCode;
 
 /// A member to add.
@@ -27,7 +27,6 @@ pub struct NewMember {
 /// A request that the leader executes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum LeaderRequest {
     /// Renews a lease to its full TTL or to `left_ms`, which older releases ignore. The leader responds only after a quorum has confirmed
     /// its leadership since the request arrived.
@@ -58,7 +57,6 @@ pub enum LeaderRequest {
 /// Response to a [`LeaderRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum LeaderReply {
     /// Granted and remaining TTL in milliseconds.
     Lease { ttl_ms: u64, remaining_ms: u64 },
@@ -77,7 +75,6 @@ pub enum LeaderReply {
 /// Error of a [`LeaderRequest`]. It is serialized for the relaying member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum LeaderError {
     /// No leader was available before the deadline. The request was not started.
     #[error("no leader was elected within the request's timeout")]

@@ -5,7 +5,7 @@
 //! of one failover. It is also a fraction of the leader's time in office, which bounds the loss of many.
 
 use super::Replica;
-use crate::replication::consensus::View;
+use crate::consensus::View;
 use crate::state::auth::command::{AuthChange, AuthCommand};
 use crate::state::command::{Body, Compact, Evict};
 

@@ -7,10 +7,10 @@ use raft::eraftpb::{Message, MessageType, Snapshot};
 use super::catch_up::CatchUp;
 use super::checkpoint_schedule::{CheckpointSchedule, ENTRY_CHARGE, Since, UNLIMITED_ENTRIES};
 use super::{ApplyJob, Checkpoint, CheckpointJob, Fatal, Job, LogJob, Options, Replica};
-use crate::replication::consensus::log::compaction_point;
-use crate::replication::consensus::{Input, LogIndex, LogSize, Persist, Tick};
+use crate::consensus::log::compaction_point;
+use crate::consensus::{Input, LogIndex, LogSize, Persist, Tick};
 use crate::state::SnapshotView;
-use crate::storage::wal::LogStart;
+use crate::wal::LogStart;
 
 /// Maximum log size retained before a checkpoint for lagging followers, regardless of `raft.keep_entries`.
 const MAX_KEPT_BYTES: u64 = 64 << 20;
@@ -403,20 +403,17 @@ impl<F> Replica<F> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
-
     use super::*;
-    use crate::datadir::advertised::{Advertised, AdvertisedInfo};
-    use crate::replication::consensus::{self, Consensus, LogImage};
-    use crate::replication::replica::reconcile::conf_change;
-    use crate::replication::replica::{ApplyProgress, Event};
+    use crate::consensus::{self, Consensus, LogImage};
+    use crate::kv_store::MemoryStore;
+    use crate::replica::reconcile::conf_change;
+    use crate::replica::{Advertised, AdvertisedInfo, ApplyProgress, Event};
     use crate::state::auth::command::AuthCommand;
     use crate::state::command::{Body, Command, EntryPayload, MemberRecord, MembershipChange};
     use crate::state::{self, State};
-    use crate::storage::store::MemoryStore;
-    use crate::storage::wal::Recovered;
+    use crate::wal::Recovered;
+    use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
+    use std::sync::Arc;
 
     fn conf_state() -> ConfState {
         ConfState::from((vec![1, 2], vec![]))
@@ -574,7 +571,7 @@ mod tests {
         let mut replica = follower();
         replica.core.step(Input::Campaign);
         for kind in [MsgRequestPreVoteResponse, MsgRequestVoteResponse, MsgAppendResponse] {
-            assert!(!replica.is_commit_unannounced());
+            assert!(replica.batch_deadline_ms().is_none());
             let mut responses = [Message {
                 index: 2,
                 ..from_leader(kind)
@@ -583,10 +580,10 @@ mod tests {
             replica.step(Event::Message(responses[0].clone()));
             for_the_state(&mut replica);
         }
-        assert!(replica.is_commit_unannounced());
+        assert!(replica.batch_deadline_ms().is_some());
         replica.set_now(replica.batch_deadline_ms().unwrap());
         for_the_state(&mut replica);
-        assert!(!replica.is_commit_unannounced());
+        assert!(replica.batch_deadline_ms().is_none());
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::task::Poll;
 use super::reconcile::sound_successor;
 use super::request::conflict;
 use super::{LeaderError, LeaderReply, Replica};
-use crate::replication::consensus::{Input, LogIndex};
+use crate::consensus::{Input, LogIndex};
 use crate::state::outcome::ConflictCode;
 
 /// Time to wait for a response from the target. It covers the first heartbeats of a new leader.

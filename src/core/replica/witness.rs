@@ -1,7 +1,7 @@
 //! Snapshots for witnesses. See `consensus::witness` for the protocol.
 
 use super::{Fatal, Job, Replica};
-use crate::replication::consensus::{Input, View};
+use crate::consensus::{Input, View};
 use crate::state::command::MemberRecord;
 
 /// State of the work for witnesses.

@@ -31,13 +31,13 @@ const EXTRA_HISTORY_BYTES: u64 = 64 << 20;
 const UNLIMITED_HISTORY_BYTES: u64 = 4 << 30;
 
 /// Returns the memory for reads, deletions and the writes in flight while the store is full. A small member cannot spare more.
-pub(crate) fn reserve(limit: u64) -> u64 {
+pub fn reserve(limit: u64) -> u64 {
     (limit / 8).clamp(64 << 20, 1 << 30).min(limit / 4)
 }
 
 /// One measurement, in bytes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Usage {
+pub struct Usage {
     /// The size at which the kernel kills the process.
     pub limit: u64,
     /// The memory of the process.
@@ -139,7 +139,7 @@ impl Headroom {
 
 /// The verdict on one measurement. A limit that is `None` does not apply.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct MemoryUse {
+pub struct MemoryUse {
     /// 100 if the store has filled the memory.
     pub percent: u64,
     pub limit_bytes: u64,
@@ -156,7 +156,7 @@ pub(crate) struct MemoryUse {
 
 impl MemoryUse {
     /// Returns the compacted history that a list can retain. No other limit counts it.
-    pub(crate) fn for_list(self, store_bytes: u64, max_store_bytes: u64) -> u64 {
+    pub fn for_list(self, store_bytes: u64, max_store_bytes: u64) -> u64 {
         let in_store = match max_store_bytes {
             0 => UNLIMITED_HISTORY_BYTES,
             max => max.saturating_sub(store_bytes).saturating_add(EXTRA_HISTORY_BYTES),
@@ -166,14 +166,14 @@ impl MemoryUse {
 
     /// A snapshot keeps the history that is compacted after its start, which takes further memory only if the store has grown too.
     /// Nothing fails at this limit, so it is half of that of a list.
-    pub(crate) fn snapshot_retains_too_much(self, growth: impl Fn() -> u64, compacted_bytes: u64) -> bool {
+    pub fn snapshot_retains_too_much(self, growth: impl Fn() -> u64, compacted_bytes: u64) -> bool {
         self.for_history.is_some_and(|max| compacted_bytes > max / 2 && growth() > max / 2)
     }
 }
 
 /// The state of a member during a measurement.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct MemberState {
+pub struct MemberState {
     pub can_reject: bool,
     pub has_keys_in_memory: bool,
     pub is_serving: bool,
@@ -185,7 +185,7 @@ pub(crate) struct MemberState {
 
 /// Turns the measurements of a member into verdicts.
 #[derive(Debug, Default)]
-pub(crate) struct MemoryRule {
+pub struct MemoryRule {
     headroom: Headroom,
     /// The size of the store when it became full, or at its last compaction.
     full_bytes: u64,
@@ -196,7 +196,7 @@ pub(crate) struct MemoryRule {
 
 impl MemoryRule {
     /// Also returns a time in which writes cannot take the free memory.
-    pub(crate) fn judge(&mut self, mut usage: Usage, member: MemberState) -> (MemoryUse, Duration) {
+    pub fn judge(&mut self, mut usage: Usage, member: MemberState) -> (MemoryUse, Duration) {
         // The replay of the log and the installation of a snapshot pass through earlier sizes.
         if !member.is_serving {
             self.headroom = Headroom::default();

@@ -1,4 +1,4 @@
-//! The decisions on memory and disk space, from a measurement to a verdict (PURE). `server/` measures and publishes the [`Verdicts`], and
+//! The decisions on memory and disk space, from a measurement to a verdict (PURE). `server/startup/` measures and publishes the [`Verdicts`], and
 //! the code that acts reads them. They concern only this member and the requests that it receives: no result of apply depends on them.
 //!
 //! | Resource | Measurement | Threshold | Effect | Test |
@@ -22,13 +22,12 @@
 //! `limits.max_store_bytes = 0`, the free memory rejects nothing and needs no turn. etcd's API reports each 507 as `RESOURCE_EXHAUSTED`.
 //! The engines also fit their own work to the disk (`storage/store/rocksdb/space.rs`, `storage/store/sled/shrink.rs`).
 
-pub(crate) mod disk;
-pub(crate) mod memory;
-pub(crate) mod responses;
+pub mod disk;
+pub mod memory;
+pub mod responses;
 mod shortage;
-pub(crate) mod turns;
+pub mod turns;
 mod verdicts;
 
-pub use shortage::Shortage;
-pub(crate) use shortage::{Commands, StoreWarning};
-pub(crate) use verdicts::{NEARLY_FULL_PERCENT, Verdicts};
+pub use shortage::{Commands, Shortage, StoreWarning};
+pub use verdicts::{NEARLY_FULL_PERCENT, Verdicts};

@@ -11,16 +11,16 @@ use super::disk::TOO_SMALL;
 
 /// The variable parts of the commands that a message advises.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Commands<'a> {
+pub struct Commands<'a> {
     /// The program with the flags that select the cluster.
-    pub(crate) metcd: &'a str,
+    pub metcd: &'a str,
     /// The arguments that select the keys of a rejected deletion.
-    pub(crate) deleted: &'a str,
+    pub deleted: &'a str,
 }
 
 impl Commands<'_> {
     /// The commands in the messages of a member.
-    pub(crate) const PLAIN: Commands<'static> = Commands {
+    pub const PLAIN: Commands<'static> = Commands {
         metcd: "metcd",
         deleted: "--prefix P",
     };
@@ -62,16 +62,16 @@ pub enum Shortage {
 
 impl Shortage {
     /// Returns whether only this request exceeds the free memory, so that others still succeed.
-    pub(crate) fn is_of_request(&self) -> bool {
+    pub fn is_of_request(&self) -> bool {
         matches!(self, Self::List | Self::Selection | Self::Deletion | Self::DeletionInMemory { .. })
     }
 
     /// Returns whether the member rejects all writes that need space.
-    pub(crate) fn stops_writes(&self) -> bool {
+    pub fn stops_writes(&self) -> bool {
         !self.is_of_request() && !matches!(self, Self::Prefix { .. })
     }
 
-    pub(crate) fn limit(&self) -> &'static str {
+    pub fn limit(&self) -> &'static str {
         match self {
             Self::Prefix { .. } => "prefix_quota",
             Self::Store { .. } => "store",
@@ -80,7 +80,7 @@ impl Shortage {
         }
     }
 
-    pub(crate) fn cause(&self) -> String {
+    pub fn cause(&self) -> String {
         const NO_MEMORY: &str = "this member has too little free memory for";
         const FREE: &str = "bytes are free on this member's disk and limits.min_free_disk is";
         match self {
@@ -99,7 +99,7 @@ impl Shortage {
     }
 
     /// Returns all remedies.
-    pub(crate) fn advice(&self, commands: Commands<'_>) -> String {
+    pub fn advice(&self, commands: Commands<'_>) -> String {
         let (Commands { metcd, deleted }, delete_keys, shrink_store) = (commands, commands.delete_keys(), commands.shrink_store());
         let in_batches = format!("delete fewer keys at once (`{metcd} del {deleted} --batches`)");
         match self {
@@ -121,7 +121,7 @@ impl Shortage {
     }
 
     /// Returns a remedy that deletes nothing, because a restore needs the history.
-    pub(crate) fn remedy(&self, commands: Commands<'_>) -> String {
+    pub fn remedy(&self, commands: Commands<'_>) -> String {
         let remedy = match self {
             Self::Prefix { arguments, .. } => return format!("raise the quota with `{} quota set {arguments}`", commands.metcd),
             Self::Store { .. } => "restart each member with a higher limits.max_store_bytes",
@@ -141,7 +141,7 @@ impl fmt::Display for Shortage {
 
 /// A store that will soon reject writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
-pub(crate) struct NearlyFull {
+pub struct NearlyFull {
     pub(super) percent: u64,
     /// The memory of the member, if it is the limit.
     pub(super) mebibytes: Option<u64>,
@@ -161,14 +161,14 @@ impl NearlyFull {
 /// A warning about the store of a member.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub(crate) enum StoreWarning {
+pub enum StoreWarning {
     FailedRead { reason: String },
     SmallDisk { nearly_full: Option<NearlyFull> },
     NearlyFull(NearlyFull),
 }
 
 impl StoreWarning {
-    pub(crate) fn message(&self, commands: Commands<'_>) -> String {
+    pub fn message(&self, commands: Commands<'_>) -> String {
         match self {
             Self::FailedRead { reason } => reason.clone(),
             Self::SmallDisk { nearly_full: None } => TOO_SMALL.to_owned(),

@@ -10,24 +10,24 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 /// A request up to this fraction of the free memory needs no turn. If more threads can read, each gets a smaller fraction.
 const SMALL_FRACTION: u64 = 16;
 /// Locks and elections need reads up to this size, which never wait or fail. A list with the limit 1 keeps up to 3,000 keys.
-pub(crate) const SMALL_READ_BYTES: u64 = 2 << 20;
+pub const SMALL_READ_BYTES: u64 = 2 << 20;
 /// The unit in which small commands share the free memory. Any number of them can arrive, so together they get only a quarter.
 const PARTS: u64 = 1 << 18;
 /// The memory of a deleted key during apply. Five copies of the key come in addition.
-pub(crate) const DELETED_KEY_BYTES: u64 = 700;
+pub const DELETED_KEY_BYTES: u64 = 700;
 /// The part that stays until the compaction.
-pub(crate) const TOMBSTONE_BYTES: u64 = 100;
+pub const TOMBSTONE_BYTES: u64 = 100;
 /// Locks and leases need deletions up to this size, so these never wait, and are rejected last.
-pub(crate) const SMALL_DELETION_BYTES: u64 = 32 * DELETED_KEY_BYTES;
+pub const SMALL_DELETION_BYTES: u64 = 32 * DELETED_KEY_BYTES;
 
 /// Estimates the memory of a deletion, which needs all its keys at once.
-pub(crate) fn deletion_bytes(keys: u64, mean_length: u64) -> u64 {
+pub fn deletion_bytes(keys: u64, mean_length: u64) -> u64 {
     keys * (DELETED_KEY_BYTES + 5 * mean_length)
 }
 
-pub(crate) struct Turns {
+pub struct Turns {
     /// The result of the last measurement, or `u64::MAX` if this member rejects nothing.
-    pub(crate) free_bytes: Arc<AtomicU64>,
+    pub free_bytes: Arc<AtomicU64>,
     turn: Arc<Semaphore>,
     /// Reads queue here first, so that at most two of them precede a deletion.
     next_read: Mutex<()>,
@@ -48,13 +48,13 @@ impl Default for Turns {
 impl Turns {
     /// Returns the memory of a read with the turn, or of each of `threads` reads without it. Their sum fits into the free memory,
     /// unless that has less than [`SMALL_READ_BYTES`] for each thread.
-    pub(crate) fn read_bytes(&self, has_turn: bool, threads: usize) -> u64 {
+    pub fn read_bytes(&self, has_turn: bool, threads: usize) -> u64 {
         let fraction = if has_turn { 1 } else { SMALL_FRACTION.max(threads as u64) };
         (self.free_bytes.load(Ordering::Relaxed) / fraction).max(SMALL_READ_BYTES)
     }
 
     /// Returns `None` if a command needs the turn, or must wait for other small commands.
-    pub(crate) fn try_small_command(&self, bytes: u64, free_bytes: u64) -> Option<OwnedSemaphorePermit> {
+    pub fn try_small_command(&self, bytes: u64, free_bytes: u64) -> Option<OwnedSemaphorePermit> {
         self.small_commands
             .clone()
             .try_acquire_many_owned(parts_if_small(bytes, free_bytes)?)
@@ -62,7 +62,7 @@ impl Turns {
     }
 
     /// A small command waits only for other small commands.
-    pub(crate) async fn wait_as_command(&self, bytes: u64, free_bytes: u64, is_read: bool) -> Option<OwnedSemaphorePermit> {
+    pub async fn wait_as_command(&self, bytes: u64, free_bytes: u64, is_read: bool) -> Option<OwnedSemaphorePermit> {
         match parts_if_small(bytes, free_bytes) {
             Some(parts) => self.small_commands.clone().acquire_many_owned(parts).await.ok(),
             None => self.wait(is_read).await,
@@ -70,17 +70,17 @@ impl Turns {
     }
 
     /// Returns whether a permit of [`wait_as_command`](Self::wait_as_command) still suffices. Small changes cause no second wait.
-    pub(crate) fn covers(&self, permit: &OwnedSemaphorePermit, bytes: u64, free_bytes: u64) -> bool {
+    pub fn covers(&self, permit: &OwnedSemaphorePermit, bytes: u64, free_bytes: u64) -> bool {
         let is_turn = Arc::ptr_eq(permit.semaphore(), &self.turn);
         is_turn || parts_if_small(bytes, free_bytes).is_some_and(|parts| parts as usize <= 2 * permit.num_permits())
     }
 
-    pub(crate) async fn wait(&self, is_read: bool) -> Option<OwnedSemaphorePermit> {
+    pub async fn wait(&self, is_read: bool) -> Option<OwnedSemaphorePermit> {
         let _first = if is_read { Some(self.next_read.lock().await) } else { None };
         self.turn.clone().acquire_owned().await.ok()
     }
 
-    pub(crate) fn is_taken(&self) -> bool {
+    pub fn is_taken(&self) -> bool {
         self.turn.available_permits() == 0
     }
 }

@@ -10,33 +10,33 @@ use super::shortage::{Commands, NearlyFull, Shortage};
 use super::turns::Turns;
 
 /// The threshold of the warning, equal to that of the alert in `config/prometheus`.
-pub(crate) const NEARLY_FULL_PERCENT: u64 = 80;
+pub const NEARLY_FULL_PERCENT: u64 = 80;
 
 #[derive(Default)]
-pub(crate) struct Verdicts {
+pub struct Verdicts {
     /// `limits.max_store_bytes`; 0 is no limit.
-    pub(crate) max_store_bytes: u64,
-    pub(crate) low_disk: RwLock<Option<Shortage>>,
+    pub max_store_bytes: u64,
+    pub low_disk: RwLock<Option<Shortage>>,
     /// The disk space above `limits.min_free_disk`, once it is measured.
-    pub(crate) spare_disk_bytes: RwLock<Option<u64>>,
+    pub spare_disk_bytes: RwLock<Option<u64>>,
     /// Whether the next snapshot cannot fit on the disk.
-    pub(crate) is_disk_too_small: AtomicBool,
-    pub(crate) memory: RwLock<MemoryUse>,
-    pub(crate) turns: Arc<Turns>,
+    pub is_disk_too_small: AtomicBool,
+    pub memory: RwLock<MemoryUse>,
+    pub turns: Arc<Turns>,
 }
 
 impl Verdicts {
-    pub(crate) fn set_memory(&self, memory: MemoryUse) {
+    pub fn set_memory(&self, memory: MemoryUse) {
         *self.memory.write() = memory;
         self.turns.free_bytes.store(memory.for_reads.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// Returns the reason why a store of size `bytes` must not grow.
-    pub(crate) fn shortage(&self, bytes: u64) -> Option<Shortage> {
+    pub fn shortage(&self, bytes: u64) -> Option<Shortage> {
         self.full_store(bytes).or_else(|| self.low_disk.read().clone())
     }
 
-    pub(crate) fn full_store(&self, bytes: u64) -> Option<Shortage> {
+    pub fn full_store(&self, bytes: u64) -> Option<Shortage> {
         if self.max_store_bytes > 0 && bytes >= self.max_store_bytes {
             return Some(Shortage::Store {
                 bytes,
@@ -50,11 +50,11 @@ impl Verdicts {
     }
 
     /// Returns the warning if a store of size `bytes` is nearly full, but not full.
-    pub(crate) fn warning(&self, bytes: u64) -> Option<String> {
+    pub fn warning(&self, bytes: u64) -> Option<String> {
         self.nearly_full(bytes).map(|full| full.message(Commands::PLAIN))
     }
 
-    pub(crate) fn nearly_full(&self, bytes: u64) -> Option<NearlyFull> {
+    pub fn nearly_full(&self, bytes: u64) -> Option<NearlyFull> {
         let of_quota = bytes.saturating_mul(100).checked_div(self.max_store_bytes).unwrap_or(0);
         let memory = *self.memory.read();
         let (percent, mebibytes) = (of_quota.max(memory.percent), memory.limit_bytes >> 20);

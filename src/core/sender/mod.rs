@@ -10,16 +10,18 @@
 //! - While the peer is down, empty batches probe it. A follower can piggyback all its messages indefinitely, so without probes neither side
 //!   would detect the failure or recovery of this direction.
 
+mod limits;
 mod mode;
 mod outbox;
+pub mod sizes;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::TransportLimits;
+pub use limits::{IDLE_TIMEOUT, TransportLimits};
 use mode::Mode;
-pub(crate) use mode::{Moment, Route, Turn};
-pub(crate) use outbox::{Batch, Outbox, Pushed, StreamKind};
+pub use mode::{Moment, Route, Turn};
+pub use outbox::{Batch, Outbox, Pushed, StreamKind};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
@@ -40,7 +42,7 @@ fn longest_transfer(bytes: usize) -> Duration {
 
 /// An input of the sender.
 #[derive(Debug)]
-pub(crate) enum Event {
+pub enum Event {
     /// The handshake is complete.
     DuplexOpened,
     /// The handshake has failed, or the peer or a proxy has ended the duplex request.
@@ -57,7 +59,7 @@ pub(crate) enum Event {
 
 /// The result of a batch.
 #[derive(Debug)]
-pub(crate) enum BatchResult {
+pub enum BatchResult {
     /// The peer queued the messages.
     Queued,
     /// The receiver's queue is full.
@@ -72,16 +74,16 @@ pub(crate) enum BatchResult {
 
 /// The knowledge that both streams to a peer share.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LinkFacts {
+pub struct LinkFacts {
     /// Number of [`Effect::TimedOut`].
-    pub(crate) timeouts: u64,
+    pub timeouts: u64,
     /// Time since the last request or response from the peer.
-    pub(crate) since_contact: Option<Duration>,
+    pub since_contact: Option<Duration>,
 }
 
 /// An order or a report for the caller.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
+pub enum Effect {
     /// Begin a handshake. With `is_tested`, the previous one succeeded.
     OpenDuplex { is_tested: bool },
     /// Close the duplex request.
@@ -107,7 +109,7 @@ pub(crate) enum Effect {
 }
 
 /// The next action of the caller.
-pub(crate) enum Next {
+pub enum Next {
     /// Piggyback these messages, or [start](Sender::start) them.
     Batch(Batch),
     /// Start an empty batch.
@@ -118,10 +120,10 @@ pub(crate) enum Next {
 
 /// A batch in flight.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Started {
-    pub(crate) number: u64,
+pub struct Started {
+    pub number: u64,
     /// It travels in the duplex request instead of its own.
-    pub(crate) is_duplex: bool,
+    pub is_duplex: bool,
     at: Duration,
     turn: Turn,
     bytes: usize,
@@ -137,7 +139,7 @@ struct Silence {
 }
 
 /// The state machine of one stream.
-pub(crate) struct Sender {
+pub struct Sender {
     kind: StreamKind,
     limits: TransportLimits,
     mode: Mode,
@@ -155,7 +157,7 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    pub(crate) fn new(kind: StreamKind, limits: &TransportLimits) -> Sender {
+    pub fn new(kind: StreamKind, limits: &TransportLimits) -> Sender {
         Sender {
             kind,
             limits: limits.clone(),
@@ -171,19 +173,19 @@ impl Sender {
     }
 
     /// Returns the next effect of [`step`](Self::step) or [`poll`](Self::poll).
-    pub(crate) fn next_effect(&mut self) -> Option<Effect> {
+    pub fn next_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
     /// Returns the start time of a batch that is still in flight.
-    pub(crate) fn started_at(&self, number: u64) -> Option<Duration> {
+    pub fn started_at(&self, number: u64) -> Option<Duration> {
         self.in_flight.iter().find(|batch| batch.number == number).map(|batch| batch.at)
     }
 
     // ---- sending
 
     /// Returns the next action. With `can_ride`, a response to the peer waits for a batch to piggyback.
-    pub(crate) fn poll(&mut self, outbox: &mut Outbox, can_ride: bool, moment: Moment) -> Next {
+    pub fn poll(&mut self, outbox: &mut Outbox, can_ride: bool, moment: Moment) -> Next {
         self.maybe_replace_duplex(outbox, moment);
         outbox.has_single_requests = !self.mode.is_tested();
         if let Some(size) = self.next_batch_size(outbox, can_ride, moment.now)
@@ -203,7 +205,7 @@ impl Sender {
     }
 
     /// Records that the batch of the last poll is sent in a request, with a body of size `bytes`.
-    pub(crate) fn start(&mut self, bytes: usize, outbox: &mut Outbox, moment: Moment) -> Started {
+    pub fn start(&mut self, bytes: usize, outbox: &mut Outbox, moment: Moment) -> Started {
         outbox.wants_probe = false;
         self.last_number += 1;
         let started = Started {
@@ -291,7 +293,7 @@ impl Sender {
 
     // ---- results
 
-    pub(crate) fn step(&mut self, event: Event, outbox: &mut Outbox, moment: Moment) {
+    pub fn step(&mut self, event: Event, outbox: &mut Outbox, moment: Moment) {
         let now = moment.now;
         match event {
             Event::DuplexOpened => self.mode = self.mode.opened(now),

@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use super::super::http::IDLE_TIMEOUT;
+use crate::sender::IDLE_TIMEOUT;
 
 /// Time between two attempts of a duplex request. An older release and some proxies never accept one.
 const REOPEN_AFTER: Duration = Duration::from_secs(10);
@@ -24,22 +24,22 @@ const MAX_AGE: Duration = Duration::from_secs(IDLE_TIMEOUT.as_secs() / 2);
 
 /// Identifies the address selection that a request used.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Turn(pub(crate) u64);
+pub struct Turn(pub u64);
 
 /// The values that are fixed at the start of a request. If one changes, the duplex request is replaced.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Route {
-    pub(crate) turn: Turn,
-    pub(crate) known_boot: u64,
+pub struct Route {
+    pub turn: Turn,
+    pub known_boot: u64,
     /// Rises when the connections to the peer are discarded.
-    pub(crate) generation: u64,
+    pub generation: u64,
 }
 
 /// A time, and the route of a request that starts then.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Moment {
-    pub(crate) now: Duration,
-    pub(crate) route: Route,
+pub struct Moment {
+    pub now: Duration,
+    pub route: Route,
 }
 
 /// Except in `Duplex`, each new batch has its own request. `settled_at` is [`MIN_AGE`] after the last handshake.

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use raft::eraftpb::{Message, MessageType};
 
-use super::super::TransportLimits;
+use crate::sender::TransportLimits;
 
 /// The two kinds of stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StreamKind {
+pub enum StreamKind {
     /// Small messages that can be reordered.
     Control,
     /// Large messages, delivered in order.
@@ -43,7 +43,7 @@ impl StreamKind {
 
 /// Result of queuing a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pushed {
+pub enum Pushed {
     /// Added to an empty queue. The stream's task must be woken.
     First,
     /// Added to a non-empty queue.
@@ -56,9 +56,9 @@ pub(crate) enum Pushed {
 
 /// Messages in their order, each with its size.
 #[derive(Default)]
-pub(crate) struct Batch {
-    pub(crate) messages: VecDeque<(Message, usize)>,
-    pub(crate) bytes: usize,
+pub struct Batch {
+    pub messages: VecDeque<(Message, usize)>,
+    pub bytes: usize,
 }
 
 /// The time from a failed request to the next successful one. The peer is *down* during this time.
@@ -70,7 +70,7 @@ struct Outage {
 }
 
 /// A bounded send queue. New messages are dropped if it is full or the peer is down.
-pub(crate) struct Outbox {
+pub struct Outbox {
     queued: Batch,
     max_messages: usize,
     max_bytes: usize,
@@ -82,15 +82,15 @@ pub(crate) struct Outbox {
     /// The path has passed no handshake, so each batch needs its own request.
     pub(super) has_single_requests: bool,
     /// An empty batch is requested although the peer is not down.
-    pub(crate) wants_probe: bool,
+    pub wants_probe: bool,
     /// Number of dropped messages.
-    pub(crate) dropped: u64,
+    pub dropped: u64,
     /// Number of failed requests.
-    pub(crate) failures: u64,
+    pub failures: u64,
 }
 
 impl Outbox {
-    pub(crate) fn new(kind: StreamKind, limits: &TransportLimits) -> Outbox {
+    pub fn new(kind: StreamKind, limits: &TransportLimits) -> Outbox {
         Outbox {
             queued: Batch::default(),
             max_messages: limits.queue_messages,
@@ -110,7 +110,7 @@ impl Outbox {
 
     /// Queues a message of size `bytes`. With `can_ride`, it can be piggybacked on a pending response and is queued even if the peer is
     /// down. `now` is called only during an outage.
-    pub(crate) fn push(&mut self, message: Message, bytes: usize, can_ride: bool, now: impl FnOnce() -> Duration) -> Pushed {
+    pub fn push(&mut self, message: Message, bytes: usize, can_ride: bool, now: impl FnOnce() -> Duration) -> Pushed {
         let has_entries = message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty();
         if !can_ride && self.outage.is_some_and(|outage| now() < outage.retry_at) {
             self.dropped += 1;
@@ -131,7 +131,7 @@ impl Outbox {
     }
 
     /// Selects the stream of a message. This must be the outbox of the append stream.
-    pub(crate) fn stream_for(&self, message: &Message) -> StreamKind {
+    pub fn stream_for(&self, message: &Message) -> StreamKind {
         let is_empty_append = message.get_msg_type() == MessageType::MsgAppend && message.entries.is_empty();
         // A new commit index would occupy the only request for appends, and delay the client's next write by a round trip. While that
         // stream is idle, there are no entries to overtake.
@@ -142,7 +142,7 @@ impl Outbox {
     }
 
     /// Returns the number of queued messages.
-    pub(crate) fn messages(&self) -> usize {
+    pub fn messages(&self) -> usize {
         self.queued.messages.len()
     }
 
@@ -151,17 +151,17 @@ impl Outbox {
         self.queued.bytes
     }
 
-    pub(crate) fn is_down(&self) -> bool {
+    pub fn is_down(&self) -> bool {
         self.outage.is_some()
     }
 
     /// Whether messages are queued or in flight.
-    pub(crate) fn is_busy(&self) -> bool {
+    pub fn is_busy(&self) -> bool {
         self.unanswered_since.is_some() || !self.queued.messages.is_empty()
     }
 
     /// Returns the duration for which requests have been failing or pending.
-    pub(crate) fn fails_for(&self, now: Duration) -> Option<Duration> {
+    pub fn fails_for(&self, now: Duration) -> Option<Duration> {
         let down_since = self.outage.map(|outage| outage.since);
         let since = [self.unanswered_since, down_since].into_iter().flatten().min()?;
         Some(now.saturating_sub(since))

@@ -19,7 +19,7 @@ use super::tables::migrate;
 use super::tables::quota::Quotas;
 use super::tables::samples::Samples;
 use super::tables::session::Sessions;
-use crate::storage::store::KvStore;
+use crate::kv_store::KvStore;
 
 /// The state except for the two revision tables. Held completely in memory and mirrored in the store.
 #[derive(Clone)]

@@ -1,6 +1,6 @@
 //! Local failures of the state machine, and errors of reads.
 
-use crate::storage::store::StoreError;
+use crate::kv_store::StoreError;
 
 /// A local state machine failure. If it occurs during apply, the member stops.
 #[derive(Debug, thiserror::Error)]

@@ -1,4 +1,4 @@
-//! See [`crate::testing::fuzzing`].
+//! See `metcd_server::fuzzing`.
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
@@ -8,11 +8,11 @@ use raft::eraftpb::{Entry, EntryType};
 
 use super::State;
 use super::command::{FEATURE_LEVEL, MemberRecord, Stamp};
-use crate::storage::store::MemoryStore;
+use crate::kv_store::MemoryStore;
 
 /// Applies log entries individually and as one batch, and compares the states. Each entry is a length (u16, with the highest bit set for a
 /// configuration change) followed by its data.
-pub(crate) fn commands(data: &[u8]) {
+pub fn commands(data: &[u8]) {
     let entries = entries(data);
     let (Some(mut one_by_one), Some(mut at_once)) = (founded(), founded()) else {
         return;

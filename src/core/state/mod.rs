@@ -21,7 +21,7 @@ mod apply;
 pub mod auth;
 mod core;
 mod error;
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod log;
 mod mvcc;
 mod read;
@@ -45,34 +45,34 @@ use self::core::Core;
 pub use self::error::StateError;
 use self::log::command::{FEATURE_LEVEL, HashReport, MemberRecord, MembershipChange};
 use self::log::outcome::{CommandError, CommandResult, ConflictCode, Success};
-pub(crate) use self::log::probe;
 pub use self::log::run::run_length;
-pub use self::log::{LogPosition, ProposalId, command, compression, facts, level, outcome};
+pub use self::log::{LogPosition, command, compression, facts, level, outcome};
+pub(crate) use self::log::{ProposalId, probe};
 use self::mvcc::counts::Counts;
 use self::mvcc::gc::Cursor;
-pub(crate) use self::mvcc::txn::{DEFAULT_GET_LIMIT, RESPONSE_OVERHEAD};
-pub(crate) use self::read::listing;
+pub use self::mvcc::txn::{DEFAULT_GET_LIMIT, RESPONSE_OVERHEAD};
 pub use self::read::reader::{Pin, StateReader};
-pub use self::read::{folders, history, quota, reader, usage};
+pub use self::read::{folders, history, listing, quota, reader, usage};
 use self::shared::{Published, StateShared};
 pub use self::snapshot::export::{HistoryEntry, StateExport};
-pub use self::snapshot::import::{ImportError, Retained, RowEncoder, StateImport};
+pub use self::snapshot::import::{ImportError, RowEncoder, StateImport};
 pub use self::snapshot::new_cluster::LiveVersions;
 pub use self::snapshot::tally::ContentTally;
 pub use self::snapshot::view::{Record, SnapshotView};
 use self::tables::divergence::Due;
 pub use self::tables::lease::LeaseChange;
 use self::tables::member::conflict;
+pub use self::tables::meta::ASSIGNED_LEASE_IDS;
 use self::tables::meta::ConfRecord;
 pub use self::tables::{divergence, lease};
+use crate::kv_store::{KvStore, WriteBatch};
 use crate::resources::disk::can_garbage_wait;
-use crate::storage::store::{KvStore, WriteBatch};
 
 /// Number of changed records above which a write reports progress.
 const MAX_WRITE_OPS: usize = 16_384;
 
 /// Changes of the store after which a batch takes no further entry. A put has two.
-pub(crate) const MAX_BATCH_RECORDS: usize = 16_384;
+pub const MAX_BATCH_RECORDS: usize = 16_384;
 
 /// Result of validating a configuration entry.
 #[derive(Debug, Clone, PartialEq)]
@@ -218,7 +218,7 @@ impl State {
     }
 
     /// Like [`apply_watched`](Self::apply_watched), but stops after the entry with which the batch reaches `max_records` changes of the store.
-    pub(crate) fn apply_within(
+    pub fn apply_within(
         &mut self,
         entries: &[Entry],
         max_records: usize,
@@ -385,7 +385,7 @@ impl State {
         }
     }
 
-    /// Returns a consistent view at the applied index in O(1). [`crate::snapshot`] reads it on another thread.
+    /// Returns a consistent view at the applied index in O(1). [`metcd_storage::snapshot`] reads it on another thread.
     pub fn snapshot_view(&self) -> SnapshotView {
         // The snapshot includes all history after the compacted revision. Only this thread compacts, so the pin cannot race.
         let revision = self.core.meta.compacted_revision;
@@ -425,7 +425,7 @@ impl State {
     ///
     /// A running member collects garbage between its commands, but old entries are applied without such pauses. To collect while this is
     /// true keeps their replay within the memory and the disk, and delays it no longer than necessary.
-    pub(crate) fn has_outgrown_its_compaction(&mut self, spare_disk_bytes: u64) -> bool {
+    pub fn has_outgrown_its_compaction(&mut self, spare_disk_bytes: u64) -> bool {
         // Only these stores replay a log as large as themselves. A collection does not shrink sled's file, so it then runs to its end.
         if !matches!(self.store.backend(), "memory" | "sled") || !self.has_garbage() {
             return false;
@@ -540,7 +540,7 @@ fn as_v2(mut old: ConfChange) -> ConfChangeV2 {
 }
 
 /// Decodes the membership change in the `context` of a `ConfChangeV2`. `None` if there is none, or it cannot be decoded.
-pub fn membership_of(change: &ConfChangeV2) -> Option<MembershipChange> {
+pub(crate) fn membership_of(change: &ConfChangeV2) -> Option<MembershipChange> {
     if change.context.is_empty() {
         return None;
     }

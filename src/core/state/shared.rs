@@ -22,7 +22,7 @@ use super::tables::meta::MetaRecord;
 use super::tables::quota::Quotas;
 use super::tables::samples::Samples;
 use super::watch::hub::{Group, Hub};
-use crate::storage::store::{KvStore, Monitored};
+use crate::kv_store::{KvStore, Monitored};
 
 /// Shared by the state, its readers, watchers and pins.
 ///
@@ -61,7 +61,7 @@ pub(super) struct StateShared {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Progress {
     pub(super) applied_index: u64,
-    pub(super) revision: u64,
+    pub revision: u64,
 }
 
 /// The in-memory tables as of the last published batch. The maps share memory with the writer's maps.

@@ -1,17 +1,16 @@
 //! Both streams to one peer, for the simulation. The production [`Sender`] makes the decisions, and the caller is the network and the
 //! clock. Not part of the public API.
 //!
-//! This mirrors `replication/transport/stream.rs` for a peer with one address, and without piggybacking.
+//! This mirrors `server/transport/stream.rs` for a peer with one address, and without piggybacking.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft::eraftpb::Message;
 
-use crate::replication::transport::sender::{
-    Batch, BatchResult, Effect, Event, LinkFacts, Moment, Next, Outbox, Pushed, Route, Sender, StreamKind,
+use crate::sender::{
+    Batch, BatchResult, Effect, Event, LinkFacts, Moment, Next, Outbox, Pushed, Route, Sender, StreamKind, TransportLimits, sizes,
 };
-use crate::replication::transport::{TransportLimits, sizes};
 
 /// The use of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,6 +6,7 @@ compile_error!("the feature `mutants` injects bugs for the simulation and must n
 
 /// Whether one of the mutants is enabled on this thread.
 #[cfg(feature = "mutants")]
+#[macro_export]
 macro_rules! mutant {
     ($($name:ident),+) => {
         $($crate::testing::mutants::is_on($crate::testing::mutants::Mutant::$name))||+
@@ -14,6 +15,7 @@ macro_rules! mutant {
 
 /// Always `false` without the feature `mutants`.
 #[cfg(not(feature = "mutants"))]
+#[macro_export]
 macro_rules! mutant {
     ($($name:ident),+) => {
         false

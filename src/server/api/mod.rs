@@ -5,7 +5,7 @@
 
 pub mod etcd;
 pub mod http;
-pub mod operations;
-pub mod router;
+pub(crate) mod operations;
+pub(crate) mod router;
 
 pub use operations::*;

@@ -53,7 +53,7 @@ pub(super) struct Plan {
 #[derive(Debug, Clone, Default)]
 pub struct Catalog {
     /// Oldest first.
-    pub(super) fulls: Vec<FullName>,
+    pub fulls: Vec<FullName>,
     /// Sorted by the last index.
     pub(super) changes: Vec<ChangesName>,
     /// Objects with changes whose size differs from their name.

@@ -66,7 +66,7 @@ fn recent_objects(destination: &Destination) -> Result<Catalog, BackupError> {
 }
 
 /// The backups under a URL.
-pub(crate) enum Found {
+pub enum Found {
     /// The only backup, or an empty destination.
     One(Box<Destination>),
     /// Sorted by the time of their end.
@@ -74,14 +74,14 @@ pub(crate) enum Found {
 }
 
 /// The backup of one of several clusters.
-pub(crate) struct ClusterBackup {
+pub struct ClusterBackup {
     /// `None` for a top level that the key does not open.
-    pub(crate) cluster_id: Option<u64>,
+    pub cluster_id: Option<u64>,
     /// The oldest full backup and the newest moment. `None` without a full backup.
     period: Result<Option<(Point, Point)>, BackupError>,
     /// The URL that selects this cluster.
     url: BackupUrl,
-    pub(crate) destination: Destination,
+    pub destination: Destination,
 }
 
 impl ClusterBackup {
@@ -111,7 +111,7 @@ impl std::fmt::Display for ClusterBackup {
 }
 
 /// Returns the backups under a URL. `open` prepares the access to a URL.
-pub(crate) fn find(url: &BackupUrl, open: impl Fn(&BackupUrl) -> Result<Destination, BackupError>) -> Result<Found, BackupError> {
+pub fn find(url: &BackupUrl, open: impl Fn(&BackupUrl) -> Result<Destination, BackupError>) -> Result<Found, BackupError> {
     if let Some((parent, name)) = url.split_last()
         && let Some(cluster_id) = names::parse_cluster_directory(name)
         && let Ok(top) = open(&parent)

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
+use metcd_storage::disk::create_dir_durably;
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 
 use super::destination::Listed;
 use super::names::FullName;
-use crate::storage::disk::create_dir_durably;
 
 /// A missing root is not created, because it may be on a file system that is not mounted.
 pub(super) fn ensure_exists(root: &Path) -> io::Result<()> {

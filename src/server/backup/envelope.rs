@@ -64,7 +64,7 @@ impl Compressed {
 impl Keys {
     pub(super) fn read(file: &Path) -> Result<Keys, BackupError> {
         let failed = |error: &dyn std::fmt::Display| BackupError::Local(format!("backup key {}: {error}", file.display()));
-        let text = crate::text::read_file(file).map_err(|error| failed(&error))?;
+        let text = metcd_client::text::read_file(file).map_err(|error| failed(&error))?;
         Ok(Keys::of(&PeerSecret::read_all(&text).map_err(|error| failed(&error))?))
     }
 

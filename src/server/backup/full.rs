@@ -5,6 +5,9 @@ use std::io::{Read as _, Seek as _, Write as _};
 use std::path::Path;
 
 use bytes::Bytes;
+use metcd_core::state::SnapshotView;
+use metcd_storage::progress::Progress;
+use metcd_storage::snapshot::SnapshotWriter;
 use prost::Message as _;
 
 use super::destination::Destination;
@@ -13,10 +16,7 @@ use super::history::Tip;
 use super::names::{FullName, Point};
 use super::records::{Manifest, encode_hash};
 use super::{BackupError, Pace};
-use crate::replication::raft_loop::Link;
-use crate::snapshot::SnapshotWriter;
-use crate::state::SnapshotView;
-use crate::telemetry::Progress;
+use crate::raft_loop::Link;
 
 /// Stores one sealed object.
 pub(super) type Upload<'a> = dyn FnMut(&str, Bytes) -> Result<(), BackupError> + 'a;

@@ -16,7 +16,7 @@ use super::member::BackupContext;
 use super::names::{Object, Point};
 use super::owner::foreign;
 use super::records::{ChangesRecord, Manifest, decode, decode_hash};
-use crate::replication::raft_loop::Link;
+use crate::raft_loop::Link;
 
 /// Unusable objects after which the end of a backup counts as unknown.
 const MAX_SKIPPED: usize = 8;

@@ -6,6 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use metcd_core::state::SnapshotView;
+use metcd_storage::disk;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -17,9 +19,7 @@ use super::request::block_on;
 use super::throttle::Lane;
 use super::{BackupError, clusters, history, retention};
 use crate::config::BackupConfig;
-use crate::replication::raft_loop::{BackupShared, BackupStatus, CheckState, Event, NodeShared};
-use crate::state::SnapshotView;
-use crate::storage::disk;
+use crate::raft_loop::{BackupShared, BackupStatus, CheckState, Event, NodeShared};
 
 /// Interval at which a waiting thread checks its condition.
 pub(super) const POLL: Duration = Duration::from_millis(50);

@@ -21,7 +21,7 @@
 //! - The order of objects never depends on a clock.
 //! - Apply never waits for the backup, and an upload never pins history.
 //!
-//! The apply thread of every member copies applied entries into a bounded queue (`replication/raft_loop/backlog.rs`). The leader, or its
+//! The apply thread of every member copies applied entries into a bounded queue (`raft_loop/backlog.rs`). The leader, or its
 //! substitute, compares the end of the stored backup with its own history (`history.rs`) and uploads the later entries (`uploader.rs`). A
 //! second thread writes, verifies and deletes full backups (`scheduler.rs`). `rebuild.rs` restores.
 //!
@@ -35,7 +35,7 @@ mod directory;
 mod envelope;
 mod environment;
 mod full;
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod history;
 mod http_client;
 mod listing;
@@ -56,17 +56,18 @@ mod verify;
 use std::io;
 
 pub use self::catalog::{Catalog, Target, Window};
-pub(crate) use self::clusters::{ClusterBackup, Found, find};
+pub use self::clusters::{ClusterBackup, Found, find};
 pub use self::destination::Destination;
-pub use self::names::{CheckName, FullName, Point, format_time};
+pub use self::names::{FullName, Point, format_time};
 pub use self::owner::check_key;
 pub use self::rebuild::{Rebuilt, rebuild, scratch_directory};
-pub use self::service::Service;
-pub use self::verify::{Verification, verify};
+pub(crate) use self::service::Service;
+pub use self::verify::verify;
+use metcd_core::kv_store::StoreError;
+use metcd_core::state::StateError;
+use metcd_storage::snapshot::SnapshotError;
+
 use crate::recovery::RecoveryError;
-use crate::snapshot::SnapshotError;
-use crate::state::StateError;
-use crate::storage::store::StoreError;
 
 /// The reason why a backup operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -122,7 +123,7 @@ impl BackupError {
     }
 
     /// Returns whether the error shows that the stored backup is unusable, in contrast to a failure of the attempt.
-    pub fn is_defect(&self) -> bool {
+    pub(crate) fn is_defect(&self) -> bool {
         matches!(
             self,
             BackupError::Corrupted { .. } | BackupError::Unreadable { .. } | BackupError::Mismatch(_)
@@ -156,4 +157,4 @@ macro_rules! local_errors {
 local_errors!(io::Error, RecoveryError, SnapshotError, StateError, StoreError);
 
 /// Called between the steps of a long operation. It can pause the operation, or cancel it with an error.
-pub type Pace<'a> = dyn FnMut() -> Result<(), BackupError> + 'a;
+pub(crate) type Pace<'a> = dyn FnMut() -> Result<(), BackupError> + 'a;

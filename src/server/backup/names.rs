@@ -57,7 +57,7 @@ impl FullName {
         FullName { sequence, point }
     }
 
-    pub fn manifest(&self) -> String {
+    pub(crate) fn manifest(&self) -> String {
         format!("{FULL}/{}", self.stem())
     }
 

@@ -6,14 +6,14 @@
 //! A copy of the data directories has the same incarnations. The record therefore also names the leader and its term. A cluster has one
 //! leader per term, so a confirmed leader that finds another uploader with the same or a higher term has found a copy.
 
+use metcd_core::state::StateReader;
 use prost::Message as _;
 
 use super::BackupError;
 use super::destination::Destination;
 use super::names::{self, owner_name, parse_owner};
 use super::records::OwnerRecord;
-use crate::replication::raft_loop::OwnerId;
-use crate::state::StateReader;
+use crate::raft_loop::OwnerId;
 
 /// The local cluster, as it appears in an owner record.
 pub(super) struct Claimant {

@@ -7,6 +7,15 @@
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use metcd_core::kv_store::KvStore as _;
+use metcd_core::state::command::Stamp;
+use metcd_core::state::reader::ReadError;
+use metcd_core::state::{State, StateError, run_length};
+use metcd_storage::disk::{ensure_space, parent_of};
+use metcd_storage::progress::Progress;
+use metcd_storage::replay::replay;
+use metcd_storage::snapshot::{SnapshotError, SnapshotReader};
+use metcd_storage::store::Scratch;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::catalog::{Catalog, Plan, Target};
@@ -14,15 +23,7 @@ use super::destination::Destination;
 use super::names::{ChangesName, FullName, Object, Point};
 use super::records::{ChangesRecord, Manifest, decode, decode_hash};
 use super::{BackupError, Pace, history};
-use crate::recovery::replay;
-use crate::replication::raft_loop::Link;
-use crate::snapshot::{SnapshotError, SnapshotReader};
-use crate::state::command::Stamp;
-use crate::state::reader::ReadError;
-use crate::state::{State, StateError, run_length};
-use crate::storage::disk::{ensure_space, parent_of};
-use crate::storage::store::{KvStore as _, Scratch};
-use crate::telemetry::Progress;
+use crate::raft_loop::Link;
 
 /// Records per step of the garbage collection in the scratch store.
 const GARBAGE_STEP: usize = 1000;
@@ -232,7 +233,7 @@ fn apply(
         // Single entries near the target keep its time and its log position exact.
         let is_near = matches!(target, Target::Revision(revision) if changes.end.revision >= revision);
         let (run, others) = rest.split_at(if is_near { 1 } else { run_length(rest).max(1) });
-        replay(&mut rebuilt.state, run, &mut |_| {})?;
+        replay(&mut rebuilt.state, run, &mut |_| {}).map_err(crate::recovery::RecoveryError::from)?;
         let time_ms = run.iter().rev().find_map(|entry| Stamp::time_of_day(&entry.context));
         rebuilt.point.time_ms = time_ms.unwrap_or(rebuilt.point.time_ms);
         rest = others;

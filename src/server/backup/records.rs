@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raft::eraftpb::Entry;
 
 use super::BackupError;
-use crate::replication::raft_loop::Link;
+use crate::raft_loop::Link;
 
 /// The cluster that writes to a destination.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -54,7 +54,7 @@ pub(super) struct ChangesRecord {
     /// The hash of that state.
     #[prost(bytes = "bytes", tag = "4")]
     pub(super) previous_hash: Bytes,
-    /// Encoded Raft entries. [`crate::replication::raft_loop::AppliedBatch::encoded`] has the encoding of this field.
+    /// Encoded Raft entries. [`crate::raft_loop::AppliedBatch::encoded`] has the encoding of this field.
     #[prost(bytes = "bytes", repeated, tag = "15")]
     pub(super) entries: Vec<Bytes>,
 }

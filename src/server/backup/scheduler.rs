@@ -13,7 +13,7 @@ use super::member::{Backoff, BackupContext, Cursor, Progress, Role, Survey, slee
 use super::names::{self, FullName, Object, Point, owner_name};
 use super::throttle::Lane;
 use super::verify;
-use crate::replication::raft_loop::now_ms;
+use crate::raft_loop::now_ms;
 
 /// Objects with changes in a scheduled verification. The limit bounds its duration on a busy cluster.
 const VERIFIED_OBJECTS: usize = 8;

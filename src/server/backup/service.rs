@@ -15,7 +15,7 @@ use super::rebuild::scratch_directory;
 use super::standby::Standby;
 use super::{BackupError, scheduler, uploader};
 use crate::config::Config;
-use crate::replication::raft_loop::{BackupShared, CheckState, NodeShared};
+use crate::raft_loop::{BackupShared, CheckState, NodeShared};
 
 /// Time for the last upload of a graceful shutdown while a peer continues the backup.
 const LAST_UPLOAD: Duration = Duration::from_secs(3);
@@ -24,7 +24,7 @@ const LAST_UPLOAD: Duration = Duration::from_secs(3);
 type Current = Mutex<Option<Arc<Progress>>>;
 
 /// The running backup of one member.
-pub struct Service {
+pub(crate) struct Service {
     member: Arc<BackupContext>,
     /// Closed when the uploader has exited.
     finished: oneshot::Receiver<()>,
@@ -35,7 +35,7 @@ impl Service {
     ///
     /// # Errors
     /// The directory for temporary files or a thread cannot be created.
-    pub fn start(destination: Destination, config: &Config, data_dir: &Path, node: Arc<NodeShared>) -> std::io::Result<Service> {
+    pub(crate) fn start(destination: Destination, config: &Config, data_dir: &Path, node: Arc<NodeShared>) -> std::io::Result<Service> {
         let scratch = scratch_directory(data_dir)?;
         let shared = node
             .backup
@@ -72,12 +72,12 @@ impl Service {
     }
 
     /// Must precede the graceful shutdown of the member, which transfers the leadership.
-    pub fn begin_shutdown(&self) {
+    pub(crate) fn begin_shutdown(&self) {
         self.member.is_stopping.store(true, Ordering::Release);
     }
 
     /// Uploads the remaining changes after the member has stopped.
-    pub async fn finish(self, deadline: tokio::time::Instant) {
+    pub(crate) async fn finish(self, deadline: tokio::time::Instant) {
         let shared = &self.member.shared;
         self.member.is_stopped.store(true, Ordering::Release);
         let deadline = match shared.uploading_peer() {

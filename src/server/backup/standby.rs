@@ -6,7 +6,7 @@ use super::BackupError;
 use super::member::{BackupContext, Role};
 use super::owner;
 use super::scheduler::{SURVEY_INTERVALS, check_interval, publish_verification};
-use crate::replication::raft_loop::OwnerId;
+use crate::raft_loop::OwnerId;
 
 /// The checks of one member.
 pub(super) struct Standby<'a> {

@@ -12,7 +12,7 @@ use super::member::{Backoff, BackupContext, Cursor, POLL, Progress, Role, sleep,
 use super::names::{ChangesName, Object, Point};
 use super::records::{ChangesRecord, encode_hash};
 use super::throttle::Lane;
-use crate::replication::raft_loop::{AppliedBatch, CheckState, Dropped};
+use crate::raft_loop::{AppliedBatch, CheckState, Dropped};
 
 /// Claims the destination, and returns the position at which the upload continues.
 pub(super) fn attach(member: &BackupContext, role: Role) -> Result<Cursor, BackupError> {

@@ -7,7 +7,7 @@ use super::destination::Destination;
 use super::names::{CheckName, FullName, Point};
 use super::rebuild::{DIFFERS_FROM_CLUSTER, execute};
 use super::{BackupError, Pace};
-use crate::replication::raft_loop::now_ms;
+use crate::raft_loop::now_ms;
 
 /// The result of a restore into a scratch directory.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ pub fn verify(
 
 impl Verification {
     /// Compares the result with the hash that the live cluster reports for the restored revision.
-    pub fn compare_with_cluster(&mut self, live: u128) {
+    pub(crate) fn compare_with_cluster(&mut self, live: u128) {
         if let Ok((point, hash)) = self.result
             && hash != live
         {

@@ -29,7 +29,7 @@ impl fmt::Display for Advice {
 
 /// A member ID for [`MEMBER_REMOVE`]. etcdctl reads it as hexadecimal.
 #[derive(Debug, Clone, Copy)]
-pub struct AdvisedId(pub u64);
+pub(crate) struct AdvisedId(pub u64);
 
 impl fmt::Display for AdvisedId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -42,7 +42,7 @@ impl fmt::Display for AdvisedId {
 
 /// The flags that join as the listed member with this ID.
 #[derive(Debug, Clone, Copy)]
-pub struct JoinAs(pub u64);
+pub(crate) struct JoinAs(pub u64);
 
 impl fmt::Display for JoinAs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -138,9 +138,9 @@ mod tests {
 
     #[test]
     fn no_message_of_a_member_has_a_flag_that_etcd_lacks() {
-        let paths = "server datadir replication/transport replication/raft_loop recovery config/check.rs config/witness.rs api/router";
+        let paths = "startup datadir transport raft_loop recovery config/check.rs config/witness.rs api/router";
         for path in paths.split(' ') {
-            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(path);
+            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
             assert!(path.exists(), "{}", path.display());
             check(&path);
         }

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use metcd_client::member_url::without_password;
 use url::Url;
 
 use super::kind::Kind;
 use super::{MAX_VALUE_BYTES, texts};
-use crate::member_url::without_password;
 
 /// The keys of limits that etcd lacks, with their defaults under the name `etcd`.
-pub(crate) const LIFTED_LIMITS: [(&str, u64); 5] = [
+pub const LIFTED_LIMITS: [(&str, u64); 5] = [
     ("limits.max_connections", MAX_CONNECTIONS as u64),
     ("limits.max_leases_per_user", 1_000_000_000),
     ("limits.max_range_delete", MAX_COUNT),
@@ -107,7 +107,7 @@ impl Default for TokenLifetime {
 
 impl AsEtcd {
     /// Whether the start will create this certificate.
-    pub fn will_generate(&self, cert: Option<&Path>) -> bool {
+    pub(crate) fn will_generate(&self, cert: Option<&Path>) -> bool {
         self.generated.iter().any(|one| Some(&*one.cert) == cert && !one.exists())
     }
 }

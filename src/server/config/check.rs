@@ -2,12 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use metcd_client::member_url::MemberUrl;
+use metcd_storage::store::StoreBackend;
+use metcd_storage::wal::WalEngine;
+
 use super::advice::{ID_SETTING, JOIN_SETTING, LISTEN_PEER};
 use super::error::{ConfigError, Problem};
 use super::settings::Settings;
 use super::units::format_duration;
-use super::{Config, InsecurePort, PeerCredential, PlainHttp, StoreBackend, WalEngine, member_of};
-use crate::member_url::MemberUrl;
+use super::{Config, InsecurePort, PeerCredential, PlainHttp, member_of};
 
 /// Rejects inconsistent settings. Returns the warnings to log at startup.
 pub(super) fn between_values(config: &Config, settings: &Settings) -> Result<Vec<String>, ConfigError> {
@@ -230,12 +233,12 @@ fn insecure_ports(config: &Config) -> Vec<(&'static str, String)> {
 
 impl Config {
     /// Whether this member has to join a running cluster at startup.
-    pub fn is_to_join(&self) -> bool {
+    pub(crate) fn is_to_join(&self) -> bool {
         self.cluster.joins() && member_of(&self.node.data_dir).is_none()
     }
 
     /// Returns warnings about listeners that remain insecure when authentication is enabled.
-    pub fn unauthenticated_ports(&self) -> Vec<String> {
+    pub(crate) fn unauthenticated_ports(&self) -> Vec<String> {
         let (client, peer) = (self.listen.client, self.listen.peer);
         let peer = (!self.tls_peer.is_enabled()).then(|| {
             format!(

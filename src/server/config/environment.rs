@@ -17,7 +17,7 @@ const SETTING: &str = "METCD__";
 const METCD_PREFIX: &str = "METCD_";
 
 /// The starts of the keys that decide where the data is and who can access it.
-pub(crate) const DATA_AND_ACCESS: &[&str] = &["node.data_dir", "cluster.", "auth.", "tls.", "backup."];
+pub const DATA_AND_ACCESS: &[&str] = &["node.data_dir", "cluster.", "auth.", "tls.", "backup."];
 /// A name with more edits can be an unrelated variable, such as `METCD_CLUSTER_SIZE`.
 const TYPO_EDITS: usize = 2;
 
@@ -71,14 +71,14 @@ pub(super) fn path_of(name: &str) -> Option<String> {
 
 /// The variables that resemble settings, sorted by name.
 #[derive(Debug, Default)]
-pub(crate) struct Misspelled {
-    pub(crate) errors: Vec<Problem>,
-    pub(crate) warnings: Vec<String>,
+pub struct Misspelled {
+    pub errors: Vec<Problem>,
+    pub warnings: Vec<String>,
 }
 
 /// Finds the misspelled variables. A variable is an error if its key starts with one of `strict`, and has another value in `config`.
 /// With an equal value, a wrapper has passed the variable in a flag.
-pub(crate) fn misspelled_variables(variables: &[(OsString, OsString)], config: &Config, strict: &[&str]) -> Misspelled {
+pub fn misspelled_variables(variables: &[(OsString, OsString)], config: &Config, strict: &[&str]) -> Misspelled {
     let mut variables: Vec<(&str, &OsString)> = variables.iter().filter_map(|(name, value)| Some((name.to_str()?, value))).collect();
     variables.sort();
     let mut found = Misspelled::default();

@@ -2,7 +2,6 @@
 
 use tracing_subscriber::filter::EnvFilter;
 
-use super::log_targets::{Directive, for_moved_modules};
 use super::typos::nearest;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
@@ -11,29 +10,35 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 ///
 /// # Errors
 /// Returns a message that names the invalid part.
-pub fn parse_filter(text: &str) -> Result<EnvFilter, String> {
+pub(crate) fn parse_filter(text: &str) -> Result<EnvFilter, String> {
     let text = text.trim();
     if text.is_empty() {
         return Err(format!("the filter is empty: use one of {}", LEVELS.join(", ")));
     }
-    let mut parsed = Vec::new();
     let mut directives = Vec::new();
     for directive in text.split(',') {
         let (target, level) = match directive.rsplit_once('=') {
-            Some((target, level)) => (format!("{}=", target.trim()), level.trim()),
+            Some((target, level)) => (format!("{}=", module_of(target.trim())), level.trim()),
             None => (String::new(), directive.trim()),
         };
         let level = known_level(level).ok_or_else(|| wrong_level(level))?;
         directives.push(target + level);
-        let selection = directive.rsplit_once('=').map_or("", |(selection, _)| selection.trim());
-        let (target, span) = selection.split_at(selection.find('[').unwrap_or(selection.len()));
-        parsed.push(Directive { target, span, level });
     }
-    // Among directives with the same target, the last one applies.
-    let directives = [for_moved_modules(&parsed), directives].concat();
     EnvFilter::builder()
         .parse(directives.join(","))
         .map_err(|e| format!("{text:?} is not a log filter: {e}"))
+}
+
+/// Resolves the short names of the manual. Each other target is the path of a module, as the log shows it.
+fn module_of(target: &str) -> String {
+    let names = [
+        ("metcd::consensus", "metcd_core::consensus"),
+        ("metcd::transport", "metcd_server::transport"),
+    ];
+    let module = names
+        .into_iter()
+        .find_map(|(name, module)| Some(module.to_owned() + target.strip_prefix(name)?));
+    module.unwrap_or_else(|| target.to_owned())
 }
 
 /// Resolves a level name or a common alias.

@@ -1,4 +1,4 @@
-//! See [`crate::testing::fuzzing`].
+//! See [`crate::fuzzing`].
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 

@@ -17,12 +17,11 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use metcd_storage::disk;
 use serde::{Deserialize, Serialize};
 
-use crate::storage::disk;
-
 /// Distinguishes a file of this release. It is a comment, because earlier releases reject an unknown key.
-pub(crate) const FIRST_START_LINE: &str = "# With this line, the data directory stays in the working directory of the first start.\n";
+pub const FIRST_START_LINE: &str = "# With this line, the data directory stays in the working directory of the first start.\n";
 const INSTALLED_FILES: &str = "/etc/metcd";
 /// The working directory of the systemd unit.
 const SERVICE_DIRECTORY: &str = "/var/lib/metcd";
@@ -41,14 +40,14 @@ struct Record {
 
 /// A relative data directory with a generated name, and the configuration file that sets it.
 #[derive(Debug)]
-pub(crate) struct GeneratedDir {
+pub struct GeneratedDir {
     file: PathBuf,
     name: PathBuf,
 }
 
 impl GeneratedDir {
     /// Returns `None` for other values of `node.data_dir`, and for an `origin` that is not a line of a file.
-    pub(crate) fn new(data_dir: &Path, origin: &str) -> Option<GeneratedDir> {
+    pub fn new(data_dir: &Path, origin: &str) -> Option<GeneratedDir> {
         let id = data_dir.to_str()?.strip_prefix("member")?.strip_suffix("-data")?;
         id.parse::<u64>().ok()?;
         let (file, _line) = origin.rsplit_once(':')?;
@@ -71,7 +70,7 @@ impl GeneratedDir {
     }
 
     /// Returns a directory outside the working directory that has data of this file.
-    pub(crate) fn other_data(&self) -> Option<PathBuf> {
+    pub fn other_data(&self) -> Option<PathBuf> {
         let known = self.known()?;
         if is_working_directory(disk::parent_of(&known)) {
             return None;
@@ -90,8 +89,8 @@ impl GeneratedDir {
     }
 
     /// Records that the member starts on the data in the working directory.
-    pub(crate) fn record_start(&self) -> io::Result<()> {
-        let redirects_start = crate::text::read_file(&self.file)?.contains(FIRST_START_LINE);
+    pub fn record_start(&self) -> io::Result<()> {
+        let redirects_start = metcd_client::text::read_file(&self.file)?.contains(FIRST_START_LINE);
         self.record(&self.name, redirects_start)
     }
 
@@ -124,7 +123,7 @@ impl GeneratedDir {
     ///
     /// # Errors
     /// The working directory of the member is unknown.
-    pub(crate) fn for_restore(&self, is_image: bool) -> Result<PathBuf, String> {
+    pub fn for_restore(&self, is_image: bool) -> Result<PathBuf, String> {
         // The data was moved away, but the member has run there. The directory of the package also exists if the member runs elsewhere.
         if let Some(known) = self.known()
             && (known.is_dir() || (!self.is_packaged() && disk::parent_of(&known).is_dir()))

@@ -4,10 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-/// The place of metcd's files in a data directory of etcd's command line. `datadir::etcd` has the reasons.
-pub(crate) const BELOW_MEMBER: &str = "member/snap/metcd";
-/// The suffix of snapshots there. Cleanup jobs delete `*.snap`, because etcd does not need these files, but a store in memory does.
-pub(crate) const SUFFIX_IN_MEMBER: &str = "state";
+use metcd_storage::snapshot::files::BELOW_MEMBER;
 
 /// Returns the directory with the files of metcd, for the data directory that the operator has given. Each command follows the layout
 /// that it finds, and `is_as_etcd` decides for a new directory.

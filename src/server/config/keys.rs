@@ -1,7 +1,7 @@
 //! Definitions of all configuration keys: name, type, default, bounds and help. The fields of [`Config`], parsing, error messages, `metcd
 //! config show` and `config/metcd.toml` are derived from this table.
 //!
-//! To add a key, add an entry and regenerate `config/metcd.toml` with `cargo test --lib config::template -- --ignored`.
+//! To add a key, add an entry and regenerate `config/metcd.toml` with `cargo test -p metcd-server --lib config::template -- --ignored`.
 //!
 //! ```text
 //! /// Help: the comment in config/metcd.toml, and the documentation of the field.
@@ -13,15 +13,16 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use metcd_client::socket_url::SocketUrl;
+use metcd_core::replica::MAX_MEMBER_ID;
+use metcd_storage::store::StoreBackend;
+use metcd_storage::wal::WalEngine;
 use serde::{Deserialize, Serialize};
 
 use super::backup_url::BackupUrl;
 use super::kind::{Kind, days, hours, mins, ms, secs};
 use super::texts;
-use super::types::{
-    InitialMember, InsecurePort, ListenUrl, LogFormat, LogRotation, PeerCredential, PlainHttp, StoreBackend, TlsVersion, Ui, WalEngine,
-};
-use crate::socket_url::SocketUrl;
+use super::types::{InitialMember, InsecurePort, ListenUrl, LogFormat, LogRotation, PeerCredential, PlainHttp, TlsVersion, Ui};
 
 /// Definition of a configuration key.
 pub(super) struct Key {
@@ -36,6 +37,7 @@ pub(super) struct Key {
     /// Example value for a key without a default.
     pub example: Option<&'static str>,
     /// Lines of help.
+    #[cfg_attr(not(test), expect(dead_code, reason = "a test generates config/metcd.toml from it"))]
     pub help: &'static [&'static str],
 }
 
@@ -102,8 +104,6 @@ macro_rules! configuration {
     };
 }
 
-/// Largest member ID. IDs must be exact in JSON parsers that represent numbers as doubles.
-pub const MAX_MEMBER_ID: u64 = (1 << 53) - 1;
 /// Upper bound of `limits.max_value_bytes`.
 pub const MAX_VALUE_BYTES: u64 = 32 * MIB;
 /// Upper bound of `limits.max_request_bytes`.

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
+use metcd_core::replica::MAX_MEMBER_ID;
 use toml::Value;
 
-use super::MAX_MEMBER_ID;
 use super::texts;
 use super::typos::nearest;
 use super::units::{format_duration, format_size, parse_duration, parse_size};
@@ -72,7 +72,7 @@ impl Kind {
     ///
     /// # Errors
     /// Returns a message with the valid values. The caller adds the key name. `example` is from [`Key::example_value`](super::keys::Key::example_value).
-    pub fn read(&self, value: &Value, example: &str) -> Result<Value, String> {
+    pub(crate) fn read(&self, value: &Value, example: &str) -> Result<Value, String> {
         match self {
             Self::Bool => boolean(value).map(Value::from),
             Self::Integer(min, max) => in_range(whole(value)?, *min, *max, |n| n.to_string()).map(Value::from),
@@ -90,7 +90,7 @@ impl Kind {
     ///
     /// # Errors
     /// See [`read`](Self::read).
-    pub fn read_text(&self, raw: &str, example: &str) -> Result<Value, String> {
+    pub(crate) fn read_text(&self, raw: &str, example: &str) -> Result<Value, String> {
         let raw = raw.trim();
         let is_list = matches!(self, Self::TextList(_) | Self::Members(_));
         let value = match raw.chars().next() {
@@ -108,7 +108,7 @@ impl Kind {
     }
 
     /// Converts a parsed value to its human-readable form.
-    pub fn show(&self, value: Value) -> Value {
+    pub(crate) fn show(&self, value: Value) -> Value {
         let text = match self {
             Self::Size(..) => value.as_integer().map(|bytes| format_size(bytes.unsigned_abs())),
             Self::Duration(..) => value.clone().try_into().ok().map(format_duration),
@@ -125,6 +125,7 @@ impl Kind {
     }
 
     /// Describes the valid values, such as `10ms to 1s` or `One of "text", "json"`, if the type has bounds or choices.
+    #[cfg(test)]
     pub fn range(&self) -> Option<String> {
         match self {
             Self::Integer(min, max) => Some(format!("{min} to {max}")),

@@ -55,7 +55,7 @@ pub(super) struct Layer(BTreeMap<&'static str, Setting>);
 
 impl Layer {
     /// The built-in defaults.
-    pub fn defaults() -> Result<Self, ConfigError> {
+    pub(crate) fn defaults() -> Result<Self, ConfigError> {
         let mut layer = Self::default();
         for key in KEYS {
             let Some(text) = key.default else { continue };
@@ -70,7 +70,7 @@ impl Layer {
     }
 
     /// Parses a TOML document. `name` is the file name used in messages. Problems are reported in file order.
-    pub fn from_toml(name: &str, text: &str) -> Result<Self, ConfigError> {
+    pub(crate) fn from_toml(name: &str, text: &str) -> Result<Self, ConfigError> {
         let file = File { name, text };
         let document = DeTable::parse(text).map_err(|error| {
             let span = error.span().unwrap_or_default();
@@ -119,7 +119,7 @@ impl Layer {
     }
 
     /// Reads the `METCD__SECTION__KEY` variables. [`environment::misspelled_variables`] checks the remaining variables.
-    pub fn from_env(variables: &[(OsString, OsString)]) -> Result<Self, ConfigError> {
+    pub(crate) fn from_env(variables: &[(OsString, OsString)]) -> Result<Self, ConfigError> {
         let mut layer = Self::default();
         let mut problems = Vec::new();
         for (name, value) in variables {
@@ -136,12 +136,12 @@ impl Layer {
     }
 
     /// Reads the command-line settings. A duplicate key is ambiguous and is rejected.
-    pub fn from_flags(flags: &[Flag]) -> Result<Self, ConfigError> {
+    pub(crate) fn from_flags(flags: &[Flag]) -> Result<Self, ConfigError> {
         Self::from_flags_with(flags, |_| None)
     }
 
     /// Like [`from_flags`](Self::from_flags). `other_kind` can replace the type of a key.
-    pub fn from_flags_with(flags: &[Flag], other_kind: fn(&str) -> Option<Kind>) -> Result<Self, ConfigError> {
+    pub(crate) fn from_flags_with(flags: &[Flag], other_kind: fn(&str) -> Option<Kind>) -> Result<Self, ConfigError> {
         let mut layer = Self::default();
         let mut problems = Vec::new();
         for flag in flags {
@@ -181,11 +181,11 @@ impl Layer {
         }
     }
 
-    pub fn get(&self, path: &str) -> Option<&Setting> {
+    pub(crate) fn get(&self, path: &str) -> Option<&Setting> {
         self.0.get(path)
     }
 
-    pub fn get_mut(&mut self, path: &str) -> Option<&mut Setting> {
+    pub(crate) fn get_mut(&mut self, path: &str) -> Option<&mut Setting> {
         self.0.get_mut(path)
     }
 }

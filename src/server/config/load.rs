@@ -5,6 +5,8 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use metcd_client::text::{self, InvalidText};
+
 use super::as_etcd::{AsEtcd, wider_kind};
 use super::error::{ConfigError, Problem};
 use super::generated::GeneratedDir;
@@ -12,7 +14,6 @@ use super::keys::KEYS;
 use super::layer::{Flag, Layer};
 use super::settings::Settings;
 use super::{Config, InitialMember, check, environment, find_home, member_of, own_directory};
-use crate::text::{self, InvalidText};
 
 /// Configuration sources in increasing order of precedence. All override the built-in defaults.
 #[derive(Debug, Clone, Default)]
@@ -45,7 +46,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
 
 /// Like [`load`], for a command that uses only some keys, and lacks the flags that a wrapper gives to the member. A misspelled variable is
 /// an error only if its key starts with one of `strict`.
-pub(crate) fn load_for(sources: &Sources, strict: &[&str]) -> Result<Loaded, ConfigError> {
+pub fn load_for(sources: &Sources, strict: &[&str]) -> Result<Loaded, ConfigError> {
     let (layers, warning) = read_layers(sources)?;
     let mut loaded = merge(layers)?;
     loaded.warnings.extend(warning);
@@ -64,7 +65,7 @@ fn check_variables(mut loaded: Loaded, env: &[(OsString, OsString)], strict: &[&
 }
 
 /// Returns `node.data_dir`. Unlike [`load`], it accepts settings that are valid only with the flags of another process.
-pub(crate) fn data_dir(sources: &Sources) -> Result<PathBuf, ConfigError> {
+pub fn data_dir(sources: &Sources) -> Result<PathBuf, ConfigError> {
     let (layers, _warning) = read_layers(sources)?;
     let (config, _settings) = build(layers)?;
     Ok(own_directory(&config.node.data_dir, false))

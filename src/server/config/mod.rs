@@ -16,20 +16,20 @@ mod check;
 mod environment;
 mod error;
 mod filter;
-pub(crate) mod fuzzing;
-pub(crate) mod generated;
+pub mod fuzzing;
+pub mod generated;
 mod home;
 mod keys;
 mod kind;
 mod layer;
 mod load;
-pub(crate) mod log_targets;
 mod names;
-pub(crate) mod quoting;
+pub mod quoting;
 #[cfg(test)]
 mod rolling;
 mod settings;
 mod show;
+#[cfg(test)]
 mod template;
 mod texts;
 mod types;
@@ -38,32 +38,29 @@ pub mod units;
 mod unquoted;
 mod witness;
 
-pub use as_etcd::{AsEtcd, GeneratedCertificate, PeersWithoutCa, TokenLifetime, peer_url as parse_etcd_peer_url};
-pub(crate) use as_etcd::{ETCD_RESPONSE_BYTES, LIFTED_LIMITS};
-pub use backup_url::{BackupLocation, BackupUrl, Bucket, Provider};
-pub(crate) use environment::{DATA_AND_ACCESS, misspelled_variables};
-pub use error::{ConfigError, Problem};
-pub use filter::parse_filter;
+pub(crate) use as_etcd::ETCD_RESPONSE_BYTES;
+pub use as_etcd::{AsEtcd, GeneratedCertificate, LIFTED_LIMITS, PeersWithoutCa, TokenLifetime, peer_url as parse_etcd_peer_url};
+pub use backup_url::{BackupLocation, BackupUrl};
+pub(crate) use backup_url::{Bucket, Provider};
+pub use environment::{DATA_AND_ACCESS, misspelled_variables};
+pub use error::ConfigError;
+pub(crate) use filter::parse_filter;
+pub(crate) use home::given_directory;
 use home::member_of;
-pub(crate) use home::{BELOW_MEMBER, SUFFIX_IN_MEMBER, given_directory};
 pub use home::{expand_home, find_home, own_directory};
 pub use keys::*;
 pub use layer::{Flag, FlagValue};
-pub use load::{Loaded, Sources, etcd_flag_problems, load, load_as_etcd};
-pub(crate) use load::{data_dir, load_for};
+pub use load::{Loaded, Sources, data_dir, etcd_flag_problems, load, load_as_etcd, load_for};
 pub use show::show;
-pub use template::template;
 pub use texts::peer_url as parse_peer_url;
-pub use types::{
-    InitialMember, InsecurePort, ListenUrl, LogFormat, LogPeriod, LogRotation, PeerCredential, PlainHttp, StoreBackend, TlsVersion, Ui,
-    WalEngine,
-};
+pub use types::{InitialMember, ListenUrl, LogPeriod, TlsVersion};
+pub(crate) use types::{InsecurePort, LogFormat, LogRotation, PeerCredential, PlainHttp, Ui};
 
 /// The documented configuration: every key with its default.
-pub const DEFAULTS: &str = include_str!("../../config/metcd.toml");
+pub const DEFAULTS: &str = include_str!("../../../config/metcd.toml");
 
 /// Maximum length of a member or cluster name, in bytes.
-pub const MAX_NAME_BYTES: usize = 128;
+pub(crate) const MAX_NAME_BYTES: usize = 128;
 
 impl Config {
     /// Returns the configured member name or `node<id>`. Returns `None` for a joining member without a name or an ID.
@@ -93,13 +90,6 @@ impl Config {
     }
 }
 
-impl StoreBackend {
-    pub(crate) fn named(name: &str) -> Option<StoreBackend> {
-        let all = [StoreBackend::Memory, StoreBackend::Sled, StoreBackend::RocksDb];
-        all.into_iter().find(|backend| backend.name() == name)
-    }
-}
-
 impl Loaded {
     /// Whether a file, a variable or a flag sets the key.
     pub(crate) fn is_given(&self, path: &str) -> bool {
@@ -109,19 +99,19 @@ impl Loaded {
 
 impl ClusterConfig {
     /// Whether a member with an empty data directory joins a running cluster instead of creating one.
-    pub fn joins(&self) -> bool {
+    pub(crate) fn joins(&self) -> bool {
         !self.join.is_empty() || !self.join_peers.is_empty()
     }
 }
 
 impl TlsPeerConfig {
     /// Whether peers use TLS and authenticate each other.
-    pub fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.secret_file.is_some() || self.cert.is_some()
     }
 }
 
 /// Returns the default name of a member.
-pub fn default_name(id: u64) -> String {
+pub(crate) fn default_name(id: u64) -> String {
     format!("node{id}")
 }

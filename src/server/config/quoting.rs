@@ -1,10 +1,11 @@
 //! Quotes the arguments of the commands that messages advise.
 
+use metcd_client::text::escape::{Escape, escaped, is_unsafe};
+
 use super::units::format_size;
-use crate::text::escape::{Escape, escaped, is_unsafe};
 
 /// Quotes bytes as a shell argument. Uses `$'…'` (bash, zsh, ksh) for invisible characters.
-pub(crate) fn argument(bytes: &[u8]) -> String {
+pub fn argument(bytes: &[u8]) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-._/:@%+=,".contains(c);
     let is_seen = |c: char| !c.is_control() && !is_unseen(c);
     match std::str::from_utf8(bytes) {
@@ -21,12 +22,12 @@ pub(crate) fn argument(bytes: &[u8]) -> String {
 }
 
 /// Returns whether the character is invisible or looks like an ASCII space.
-pub(crate) fn is_unseen(c: char) -> bool {
+pub fn is_unseen(c: char) -> bool {
     !c.is_control() && (is_unsafe(c) || c.is_whitespace() && !c.is_ascii() || matches!(c, '\u{ad}' | '\u{200c}' | '\u{200d}'))
 }
 
 /// Returns the arguments of `metcd quota set`.
-pub(crate) fn quota_arguments(prefix: &[u8], is_per_child: bool, max_bytes: u64) -> String {
+pub fn quota_arguments(prefix: &[u8], is_per_child: bool, max_bytes: u64) -> String {
     let scope = if is_per_child { "--per-child " } else { "" };
     let separator = if prefix.starts_with(b"-") { "-- " } else { "" };
     let consent = if prefix.is_empty() { " --yes" } else { "" };

@@ -56,7 +56,7 @@ fn every_key_has_one_effect_in_a_rolling_change() {
 
 #[test]
 fn manual_lists_every_key_that_affects_other_members() {
-    let (_, section) = include_str!("../../docs/configuration.md")
+    let (_, section) = include_str!("../../../docs/configuration.md")
         .split_once("## Rolling changes")
         .expect("the section");
     let section = section.split("\n## ").next().unwrap_or_default();

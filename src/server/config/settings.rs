@@ -13,7 +13,7 @@ pub(super) struct Settings(pub Vec<Layer>);
 
 impl Settings {
     /// Expands `~` in the effective value of every key that is declared as a path.
-    pub fn expand_paths(&mut self) -> Result<(), ConfigError> {
+    pub(crate) fn expand_paths(&mut self) -> Result<(), ConfigError> {
         for key in KEYS.iter().filter(|key| matches!(key.kind, Kind::File | Kind::Directory)) {
             let Some(setting) = self.0.iter_mut().rev().find_map(|layer| layer.get_mut(key.path)) else {
                 continue;
@@ -31,7 +31,7 @@ impl Settings {
     }
 
     /// Builds the configuration without derived defaults.
-    pub fn build(&self) -> Result<Config, config::ConfigError> {
+    pub(crate) fn build(&self) -> Result<Config, config::ConfigError> {
         let mut builder = config::Config::builder();
         for key in KEYS {
             // A section must exist even if none of its keys has a value.
@@ -45,13 +45,13 @@ impl Settings {
     }
 
     /// Returns the origin of the effective value of `path`.
-    pub fn origin(&self, path: &str) -> &str {
+    pub(crate) fn origin(&self, path: &str) -> &str {
         let setting = self.0.iter().rev().find_map(|layer| layer.get(path));
         setting.map_or(DEFAULT_ORIGIN, |setting| &setting.origin)
     }
 
     /// Whether `path` was set explicitly.
-    pub fn is_given(&self, path: &str) -> bool {
+    pub(crate) fn is_given(&self, path: &str) -> bool {
         self.origin(path) != DEFAULT_ORIGIN
     }
 }

@@ -17,7 +17,7 @@ const HEAD: &str = r#"# All metcd options with their defaults.
 "#;
 
 const FOOT: &str = "
-# Generated from src/config/keys.rs.
+# Generated from src/server/config/keys.rs.
 ";
 
 /// The keys that act differently if their default is written out.
@@ -27,7 +27,7 @@ const EFFECTIVE_IF_PRESENT: [&str; 3] = ["node.id", "store.backend", "etcd.max_r
 const WIDTH: usize = 140;
 
 /// Returns the contents of `config/metcd.toml`: every key with its help, range and default.
-pub fn template() -> String {
+pub(crate) fn template() -> String {
     let mut text = HEAD.to_owned();
     let mut shown = "";
     for key in KEYS {
@@ -70,13 +70,16 @@ mod tests {
     #[test]
     fn reference_file_matches_the_key_table() {
         let same = template() == DEFAULTS;
-        assert!(same, "regenerate config/metcd.toml: cargo test --lib config::template -- --ignored");
+        assert!(
+            same,
+            "regenerate config/metcd.toml: cargo test -p metcd-server --lib config::template -- --ignored"
+        );
     }
 
     #[test]
-    #[ignore = "special: cargo test --lib config::template -- --ignored"]
+    #[ignore = "special: cargo test -p metcd-server --lib config::template -- --ignored"]
     fn write_the_documented_file() {
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/config/metcd.toml");
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../config/metcd.toml");
         std::fs::write(file, template()).expect(file);
     }
 }

@@ -3,12 +3,12 @@
 use std::fmt::Display;
 use std::net::SocketAddr;
 
+use metcd_client::member_url::{Flaw, MemberUrl, without_password};
+use metcd_client::socket_url::SocketUrl;
 use url::Url;
 
 use super::types::{ListenUrl, LogRotation};
 use super::{MAX_NAME_BYTES, filter};
-use crate::member_url::{Flaw, MemberUrl, without_password};
-use crate::socket_url::SocketUrl;
 
 const CLIENT_PORT: u16 = 3379;
 const PEER_PORT: u16 = 3380;

@@ -32,28 +32,6 @@ macro_rules! choice {
 }
 
 choice! {
-    /// Storage engine of the write-ahead log.
-    WalEngine:
-    /// sled, the default.
-    Sled = "sled",
-    /// TiKV's raft-engine.
-    RaftEngine = "raft-engine",
-    /// RocksDB. Requires the `rocksdb` feature.
-    RocksDb = "rocksdb",
-}
-
-choice! {
-    /// Backend of the store.
-    StoreBackend:
-    /// In memory, the default.
-    Memory = "memory",
-    /// sled, on disk.
-    Sled = "sled",
-    /// RocksDB, on disk. Requires the `rocksdb` feature.
-    RocksDb = "rocksdb",
-}
-
-choice! {
     /// Format of log lines.
     LogFormat:
     /// Human-readable text.

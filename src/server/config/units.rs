@@ -89,7 +89,7 @@ fn scaled(number: &str, scale: u64) -> Option<u64> {
 ///
 /// # Errors
 /// Returns a message with examples of the syntax.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     read_duration(text.trim())
         .ok_or_else(|| format!("{text:?} is not a duration: use a value like \"150ms\", \"10s\", \"5m\", \"1h30m\" or \"7d\""))
 }

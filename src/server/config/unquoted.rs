@@ -1,10 +1,10 @@
 //! The error message for a TOML string without quotes, such as `tick = 100ms`.
 
+use metcd_client::member_url::without_password;
 use toml::Value;
 use toml::de::DeTable;
 
 use super::names::{paths, split};
-use crate::member_url::without_password;
 
 /// Returns the advice with the corrected line, if the quotes around its value are missing.
 pub(super) fn advice(line: &str) -> Option<String> {

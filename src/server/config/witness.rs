@@ -2,8 +2,11 @@
 
 use std::path::Path;
 
+use metcd_storage::store::StoreBackend;
+use metcd_storage::wal::WalEngine;
+
+use super::Config;
 use super::advice::{IN_MEMBER_LIST, JOIN};
-use super::{Config, StoreBackend, WalEngine};
 
 /// Minimum of `raft.keep_entries`. A member that returns while its peer is down can catch up only from these entries.
 const KEEP_ENTRIES: u64 = 100_000;
@@ -37,7 +40,7 @@ impl Config {
     ///
     /// # Errors
     /// The message names the remedy.
-    pub fn check_witness_can_create(&self) -> Result<(), String> {
+    pub(crate) fn check_witness_can_create(&self) -> Result<(), String> {
         match self.node.witness && self.cluster.members.len() < MIN_MEMBERS {
             true => Err(format!(
                 "a witness needs two members that store data: list all three {IN_MEMBER_LIST}, or use {JOIN}"

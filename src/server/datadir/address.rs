@@ -8,20 +8,20 @@ use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use metcd_client::socket_url::SocketUrl;
+use metcd_storage::disk::{Locked, sync_dir, temporary_name};
 use serde::{Deserialize, Serialize};
 
 use crate::config::Config;
-use crate::socket_url::SocketUrl;
-use crate::storage::disk::{Locked, sync_dir, temporary_name};
 
 pub(super) const ADDRESS_NAME: &str = "local-address.toml";
 
 /// The first client listener of a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LocalAddress {
-    pub(crate) url: String,
+pub struct LocalAddress {
+    pub url: String,
     /// The server certificate, if TLS is enabled.
-    pub(crate) certificate: Option<PathBuf>,
+    pub certificate: Option<PathBuf>,
 }
 
 /// The recorded address, which is deleted on drop.
@@ -33,7 +33,7 @@ pub(crate) struct RecordedAddress {
 
 impl LocalAddress {
     /// Returns the address of a member that has bound `listen.client` as `listening`.
-    pub(crate) fn new(config: &Config, listening: SocketAddr) -> LocalAddress {
+    pub fn new(config: &Config, listening: SocketAddr) -> LocalAddress {
         let certificate = config.tls_client.cert.as_deref().map(absolute);
         let scheme = if certificate.is_some() { "https" } else { "http" };
         let url = match config.listen.sockets.first() {
@@ -44,7 +44,7 @@ impl LocalAddress {
     }
 
     /// Returns the address of the member that runs on a directory, if it has recorded one.
-    pub(crate) fn read(data_dir: &Path) -> Option<LocalAddress> {
+    pub fn read(data_dir: &Path) -> Option<LocalAddress> {
         let file = File::open(data_dir.join(ADDRESS_NAME)).ok()?;
         // Another program can have the address of a member that has exited.
         if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {

@@ -8,9 +8,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use metcd_storage::disk;
+
 use super::names;
 use super::replace::remove_tree;
-use crate::storage::disk;
 
 pub(super) const PREFIX: &str = "before-recovery-";
 /// Marks the copy of a repair. It contains the name of the copy, so a renamed or duplicated copy stays.

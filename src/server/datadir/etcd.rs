@@ -28,13 +28,15 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::identity::{BOOT_NAME, IDENTITY_NAME, hex_always, read_toml, write_toml};
-pub use super::marker::Marker;
+pub(crate) use super::marker::Marker;
+use metcd_storage::disk;
+use metcd_storage::snapshot::files::BELOW_MEMBER;
+
 use super::marker::{self, DATABASE};
 use super::replace::remove_tree;
 use super::unbound::remove_durably;
 use super::{DataDir, DataDirError};
-use crate::config::{BELOW_MEMBER, given_directory};
-use crate::storage::disk;
+use crate::config::given_directory;
 
 pub(super) const CONVERTING_NAME: &str = "member.converting";
 pub(super) const REVERTING_NAME: &str = "member.reverting";
@@ -42,11 +44,11 @@ pub(super) const OUTDATED_NAME: &str = "member.outdated";
 pub(super) const KEPT_PREFIX: &str = "member.before-metcd-";
 pub(super) const REVERTED_NAME: &str = "reverted.toml";
 /// The default of etcd's `--quota-backend-bytes`.
-pub(crate) const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
+pub const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 
 /// The content of `reverted.toml`. It identifies the files for etcd as they were written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reverted {
+pub(crate) struct Reverted {
     /// The cluster ID for etcd.
     #[serde(with = "hex_always")]
     pub cluster_id: u64,
@@ -63,7 +65,7 @@ pub(crate) fn marker_before_revert(data_dir: &Path) -> Option<Marker> {
 }
 
 /// Returns the directory `member` that belongs to a data directory of metcd or etcd.
-pub(crate) fn member(data_dir: &Path) -> PathBuf {
+pub fn member(data_dir: &Path) -> PathBuf {
     given_directory(data_dir).join("member")
 }
 
@@ -121,7 +123,7 @@ pub(super) fn is_reverted(data_dir: &Path) -> bool {
 }
 
 /// Rejects a marker without its data, for example a copy of `member` from a release before 0.9.0. The member must not start empty.
-pub(crate) fn check_marker(data_dir: &Path) -> Result<(), DataDirError> {
+pub fn check_marker(data_dir: &Path) -> Result<(), DataDirError> {
     let member = member(data_dir);
     let lacks = |name| data_dir.join(name).try_exists().is_ok_and(|exists| !exists);
     match marker::exists(&member) && lacks(IDENTITY_NAME) && lacks(BOOT_NAME) {
@@ -166,7 +168,7 @@ fn move_file(relative: &Path, from: &Path, to: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// The files cannot be moved. The next start continues.
-pub fn keep_files_of_etcd(data_dir: &Path) -> Result<Option<PathBuf>, DataDirError> {
+pub(crate) fn keep_files_of_etcd(data_dir: &Path) -> Result<Option<PathBuf>, DataDirError> {
     let converting = data_dir.join(CONVERTING_NAME);
     disk::move_durably(&converting, &data_dir.join(OUTDATED_NAME)).map_err(|source| DataDirError::io(&converting, source))?;
     complete_marker(data_dir)
@@ -197,7 +199,7 @@ pub(super) fn keep(files: &Path) -> io::Result<PathBuf> {
 ///
 /// # Errors
 /// All numbers are used.
-pub fn unused_name(directory: &Path, prefix: &str) -> io::Result<PathBuf> {
+pub(crate) fn unused_name(directory: &Path, prefix: &str) -> io::Result<PathBuf> {
     let mut paths = (1..u32::MAX).map(|number| directory.join(format!("{prefix}{number}")));
     paths.find(|path| !path.exists()).ok_or_else(|| io::ErrorKind::AlreadyExists.into())
 }
@@ -212,7 +214,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The files cannot be written or renamed.
-    pub fn seal_for_conversion(&self, marker: &Marker) -> Result<(), DataDirError> {
+    pub(crate) fn seal_for_conversion(&self, marker: &Marker) -> Result<(), DataDirError> {
         let member = member(&self.path);
         self.at(CONVERTING_NAME, |converting| {
             let (database, moved) = (member.join(DATABASE), converting.join(DATABASE));
@@ -230,7 +232,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The marker cannot be written.
-    pub fn seal(&self, marker: &Marker) -> Result<(), DataDirError> {
+    pub(crate) fn seal(&self, marker: &Marker) -> Result<(), DataDirError> {
         self.seal_database(marker)?;
         if is_converting(&self.path) {
             return Ok(());
@@ -258,7 +260,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The files cannot be renamed.
-    pub fn unseal(&self) -> Result<(), DataDirError> {
+    pub(crate) fn unseal(&self) -> Result<(), DataDirError> {
         let member = member(&self.path);
         let inode = |member: &Path| member.join(DATABASE).metadata().map(|file| (file.dev(), file.ino())).ok();
         self.at(CONVERTING_NAME, |converting| {
@@ -279,7 +281,7 @@ impl DataDir {
     ///
     /// # Errors
     /// Earlier files cannot be moved or deleted.
-    pub fn begin_revert(&self, marker: &Marker) -> Result<PathBuf, DataDirError> {
+    pub(crate) fn begin_revert(&self, marker: &Marker) -> Result<PathBuf, DataDirError> {
         self.seal_database(marker)?;
         self.clear_revert()?;
         complete_marker(&self.path)?;
@@ -293,7 +295,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The files cannot be written or renamed.
-    pub fn finish_revert(&self, reverted: &Reverted) -> Result<(), DataDirError> {
+    pub(crate) fn finish_revert(&self, reverted: &Reverted) -> Result<(), DataDirError> {
         write_toml(&self.path.join(REVERTED_NAME), reverted)?;
         self.at(REVERTING_NAME, |reverting| {
             disk::give_to(&self.path.metadata()?, &self.path.canonicalize()?)?;
@@ -308,7 +310,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The file is unreadable or corrupted.
-    pub fn reverted(&self) -> Result<Option<Reverted>, DataDirError> {
+    pub(crate) fn reverted(&self) -> Result<Option<Reverted>, DataDirError> {
         match is_reverted(&self.path) {
             true => read_toml(&self.path.join(REVERTED_NAME)),
             false => Ok(None),
@@ -319,7 +321,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The files cannot be written or deleted.
-    pub fn undo_revert(&self, reverted: &Reverted) -> Result<(), DataDirError> {
+    pub(crate) fn undo_revert(&self, reverted: &Reverted) -> Result<(), DataDirError> {
         marker::write_database(&member(&self.path), Some(&reverted.marker))?;
         self.clear_revert()
     }
@@ -328,7 +330,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The files cannot be deleted.
-    pub fn clear_revert(&self) -> Result<(), DataDirError> {
+    pub(crate) fn clear_revert(&self) -> Result<(), DataDirError> {
         self.at(REVERTED_NAME, |_| remove_durably(&self.path, REVERTED_NAME))?;
         self.at(REVERTING_NAME, remove_tree)
     }

@@ -2,7 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::{Config, StoreBackend, WalEngine};
+use metcd_storage::store::StoreBackend;
+use metcd_storage::wal::WalEngine;
+
+use crate::config::Config;
 
 /// Returns a warning if the file system of the data directory is known to be unsafe.
 pub fn warning(data_dir: &Path) -> Option<String> {
@@ -18,7 +21,7 @@ pub fn warning(data_dir: &Path) -> Option<String> {
 }
 
 /// Returns a warning if an engine relies on an `fsync` that leaves the data in the cache of the disk.
-pub(crate) fn engine_warning(config: &Config, is_fsync_durable: bool) -> Option<String> {
+pub fn engine_warning(config: &Config, is_fsync_durable: bool) -> Option<String> {
     if is_fsync_durable {
         return None;
     }

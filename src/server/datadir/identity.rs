@@ -5,21 +5,21 @@
 use std::io;
 use std::path::Path;
 
+use metcd_storage::disk::write_atomically;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::DataDirError;
-use crate::storage::disk::write_atomically;
 
 /// The newest format that this build reads. The format of a directory follows the feature level of its cluster, so that an older release
 /// rejects the directory before opening any engine.
-pub const FORMAT: u32 = crate::state::command::FEATURE_LEVEL;
+pub(crate) const FORMAT: u32 = metcd_core::state::command::FEATURE_LEVEL;
 
 /// The format of a new directory.
 pub(super) const FIRST_FORMAT: u32 = 1;
 /// The format of a new directory of a witness.
-pub(super) const WITNESS_FORMAT: u32 = crate::state::level::WITNESSES;
+pub(super) const WITNESS_FORMAT: u32 = metcd_core::state::level::WITNESSES;
 
 pub(super) const IDENTITY_NAME: &str = "identity.toml";
 pub(super) const BOOT_NAME: &str = "boot";
@@ -58,7 +58,7 @@ pub struct Identity {
 
 impl Identity {
     /// Reads `identity.toml`; `None` if there is none.
-    pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, DataDirError> {
+    pub fn read(data_dir: &Path) -> Result<Option<Self>, DataDirError> {
         let path = data_dir.join(IDENTITY_NAME);
         let Some(text) = read_text(&path)? else { return Ok(None) };
         reject_newer(&path, &text)?;
@@ -161,11 +161,11 @@ fn checksum_line(body: &str) -> String {
 pub(super) mod hex_always {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
-    pub fn serialize<S: Serializer>(value: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(value: &u64, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&format!("{value:016x}"))
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
         let text = String::deserialize(deserializer)?;
         u64::from_str_radix(&text, 16).map_err(D::Error::custom)
     }
@@ -175,14 +175,14 @@ pub(super) mod hex_always {
 pub(super) mod hex {
     use serde::{Deserializer, Serializer};
 
-    pub fn serialize<S: Serializer>(value: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(value: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {
         match value {
             Some(value) => super::hex_always::serialize(value, serializer),
             None => serializer.serialize_none(),
         }
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
         super::hex_always::deserialize(deserializer).map(Some)
     }
 }

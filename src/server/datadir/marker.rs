@@ -5,12 +5,12 @@ use std::fs;
 use std::io::Read as _;
 use std::path::Path;
 
+use metcd_storage::disk;
 use serde::{Deserialize, Serialize};
 
 use super::DataDirError;
 use super::identity::{HEADER, read_toml, write_verified};
 use crate::config::Config;
-use crate::storage::disk;
 
 pub(super) const DATABASE: &str = "snap/db";
 const LOG: &str = "wal/0000000000000000-0000000000000000.wal";
@@ -21,7 +21,7 @@ const NOTE: &str = "# This file stops etcd, because metcd has the data, in membe
 
 /// The content of the marker: the settings of the last start that a return to etcd needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Marker {
+pub(crate) struct Marker {
     /// Whether the peer URLs have the scheme `https`.
     pub has_peer_tls: bool,
     /// etcd's `--wal-dir`.
@@ -32,7 +32,7 @@ pub struct Marker {
 
 impl Marker {
     /// Returns the marker for these settings.
-    pub fn of(config: &Config) -> Marker {
+    pub(crate) fn of(config: &Config) -> Marker {
         let wal_dir = config.as_etcd.as_ref().and_then(|etcd| etcd.wal_dir.as_ref());
         Marker {
             has_peer_tls: config.tls_peer.is_enabled(),

@@ -26,13 +26,12 @@
 //! - At most one process opens a directory.
 //! - A directory is never opened for another cluster, member, role or engine.
 //! - The incarnation is constant, and the [boot ID](DataDir::boot) increases durably before any message is sent. The pair is unique, even
-//!   among copies of the directory (`boot.rs`).
+//!   among copies of the directory.
 //! - An empty or restored directory is [unbound](DataDir::unbound) until [`bind`](DataDir::bind), so the member checks its peers again
 //!   after a rejected or interrupted first start.
 
-pub(crate) mod address;
+pub mod address;
 pub mod advertised;
-mod boot;
 pub(crate) mod copies;
 pub mod etcd;
 pub mod file_system;
@@ -41,9 +40,9 @@ mod marker;
 pub mod names;
 pub mod nearby;
 pub mod origin;
-pub(crate) mod relocate;
+pub mod relocate;
 mod replace;
-pub mod reserve;
+pub(crate) mod reserve;
 mod store_change;
 pub mod unbound;
 
@@ -51,13 +50,13 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
+use metcd_storage::disk::{self, Locked};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::config::advice::{AdvisedId, JOIN_EMPTY_WITH_NEW_ID, MEMBER_REMOVE, SNAPSHOT_RESTORE};
 use crate::config::{Config, InitialMember, given_directory};
-use crate::storage::disk::{self, Locked};
-pub use boot::is_outdated;
-pub use identity::{FORMAT, Identity};
+pub(crate) use identity::FORMAT;
+pub use identity::Identity;
 pub(crate) use store_change::store_backend_of;
 
 /// The file with the local administrator token, which is replaced at each start.
@@ -86,7 +85,6 @@ impl std::fmt::Display for WayOut {
 
 /// The reason why a data directory cannot be used. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum DataDirError {
     /// An I/O error.
     #[error("data directory: {path}: {source}: --data-dir must be writable by this user and have free disk space")]
@@ -201,7 +199,7 @@ impl DataDir {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub fn open_to_restore(config: &Config) -> Result<Self, DataDirError> {
+    pub(crate) fn open_to_restore(config: &Config) -> Result<Self, DataDirError> {
         Self::open_as(config, true)
     }
 
@@ -273,7 +271,7 @@ impl DataDir {
         let mut opened = Self {
             path: path.to_owned(),
             identity,
-            boot: boot::boot_id(starts, 0).unwrap_or(u64::MAX),
+            boot: metcd_core::replica::boot::boot_id(starts, 0).unwrap_or(u64::MAX),
             _lock: lock,
         };
         opened.finish_store_change()?;
@@ -291,7 +289,7 @@ impl DataDir {
     }
 
     /// Returns the directory of the store.
-    pub fn store_dir(&self) -> PathBuf {
+    pub(crate) fn store_dir(&self) -> PathBuf {
         names::locate(&self.path, STORE_NAME)
     }
 
@@ -350,7 +348,7 @@ impl DataDir {
     }
 
     /// Fails if the log was created and is now missing. With an empty log, this member could form a quorum that lacks committed entries.
-    pub fn check_log(&self) -> Result<(), DataDirError> {
+    pub(crate) fn check_log(&self) -> Result<(), DataDirError> {
         let is_gone = self.identity.has_log && !self.wal_dir().join("FORMAT").exists();
         if is_gone {
             Err(DataDirError::LogLost(self.wal_dir().display().to_string()))
@@ -360,12 +358,12 @@ impl DataDir {
     }
 
     /// Fails if the member was removed, or if the directory lacks acknowledged data.
-    pub fn check_marks(&self) -> Result<(), DataDirError> {
+    pub(crate) fn check_marks(&self) -> Result<(), DataDirError> {
         reject_marked(&self.path, &self.identity)
     }
 
     /// Records durably that the log exists.
-    pub fn note_log(&mut self) -> Result<(), DataDirError> {
+    pub(crate) fn note_log(&mut self) -> Result<(), DataDirError> {
         if self.identity.has_log {
             return Ok(());
         }
@@ -382,7 +380,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The identity cannot be read or written.
-    pub fn note_feature_level(path: &Path, level: u32) -> Result<(), DataDirError> {
+    pub(crate) fn note_feature_level(path: &Path, level: u32) -> Result<(), DataDirError> {
         match Identity::read(path)? {
             Some(identity) if identity.format < level => Identity { format: level, ..identity }.write(path),
             Some(_) | None => Ok(()),
@@ -390,13 +388,13 @@ impl DataDir {
     }
 
     /// Records durably that the removal of the member is complete. [`open`](Self::open) then rejects the directory.
-    pub fn note_departure(&self) -> io::Result<()> {
+    pub(crate) fn note_departure(&self) -> io::Result<()> {
         disk::write_atomically(&self.path.join(DEPARTED_NAME), b"This member was removed from its cluster.\n")
     }
 
     /// Records durably that the directory lacks acknowledged data. [`open`](Self::open) then rejects it, because further starts would raise
     /// the boot count and hide the loss.
-    pub fn note_outdated(&self) -> io::Result<()> {
+    pub(crate) fn note_outdated(&self) -> io::Result<()> {
         disk::write_atomically(&self.path.join(OUTDATED_NAME), b"This directory lacks acknowledged data.\n")
     }
 }
@@ -619,7 +617,7 @@ fn start(path: &Path, identity: &Identity) -> Result<u64, DataDirError> {
         (None, Some(_)) => return Err(DataDirError::damaged(&path.join(identity::BOOT_NAME), "it is missing")),
     };
     let count = last.saturating_add(1);
-    let boot = boot::boot_id(count, rand::random())
+    let boot = metcd_core::replica::boot::boot_id(count, rand::random())
         .ok_or_else(|| DataDirError::damaged(&path.join(identity::BOOT_NAME), "the boot count overflows"))?;
     identity::write_boot(path, count)?;
     Ok(boot)

@@ -9,7 +9,7 @@ use super::{ADMIN_TOKEN, DEPARTED_NAME, OUTDATED_NAME, SNAPSHOTS_NAME, STORE_NAM
 use super::{address, advertised, etcd, identity, origin, relocate, replace, reserve, unbound};
 
 /// The subdirectory for the temporary files of the continuous backup.
-pub const BACKUP_SCRATCH: &str = "backup-scratch";
+pub(crate) const BACKUP_SCRATCH: &str = "backup-scratch";
 pub(super) const PARTS: [&str; 3] = [WAL_NAME, STORE_NAME, SNAPSHOTS_NAME];
 const PREFIX: &str = "metcd-";
 const OTHERS: [&str; 18] = [

@@ -3,15 +3,15 @@
 use std::io;
 use std::path::Path;
 
+use metcd_storage::disk;
 use serde::{Deserialize, Serialize};
 
 use super::identity::{hex, hex_always, read_toml, write_toml};
 use super::{DataDirError, Identity, copies};
-use crate::storage::disk;
 
 pub(super) const ORIGIN_NAME: &str = "origin.toml";
 /// The file of a [`Claim`].
-pub const CLAIM_NAME: &str = "listed-by.toml";
+pub(crate) const CLAIM_NAME: &str = "listed-by.toml";
 pub(super) const SOURCE_NAME: &str = "joined-from.toml";
 pub(super) const RESTORED_OPEN_NAME: &str = "restored-open";
 
@@ -133,7 +133,7 @@ impl Origin {
     }
 
     /// Returns the origin of a cluster that is recovered from `old_dir`.
-    pub fn after_recovery(old_dir: &Path) -> Origin {
+    pub(crate) fn after_recovery(old_dir: &Path) -> Origin {
         Origin {
             recovered_from: Identity::read(old_dir).ok().flatten().and_then(|identity| identity.cluster_id),
             founding: None,
@@ -148,18 +148,18 @@ impl Origin {
 }
 
 /// Records that the directory was restored from a backup in which authentication is disabled.
-pub fn mark_restored_open(data_dir: &Path) -> io::Result<()> {
+pub(crate) fn mark_restored_open(data_dir: &Path) -> io::Result<()> {
     let text = b"Restored without authentication. A start with auth.root_token_file enables it.\n";
     disk::write_atomically(&data_dir.join(RESTORED_OPEN_NAME), text)
 }
 
 /// Returns whether authentication has been disabled ever since the directory was restored.
-pub fn is_restored_open(data_dir: &Path) -> bool {
+pub(crate) fn is_restored_open(data_dir: &Path) -> bool {
     data_dir.join(RESTORED_OPEN_NAME).exists()
 }
 
 /// Deletes the marker of [`mark_restored_open`].
-pub fn clear_restored_open(data_dir: &Path) -> io::Result<()> {
+pub(crate) fn clear_restored_open(data_dir: &Path) -> io::Result<()> {
     std::fs::remove_file(data_dir.join(RESTORED_OPEN_NAME))?;
     disk::sync_dir(data_dir)
 }

@@ -11,13 +11,15 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use metcd_storage::disk::{self, Exchanger};
+use metcd_storage::snapshot::files::{BELOW_MEMBER, SUFFIX_IN_MEMBER};
+
 use super::etcd::{self, CONVERTING_NAME, Marker, REVERTING_NAME};
 use super::identity::{BOOT_NAME, IDENTITY_NAME};
 use super::replace::{is_mounted, names_in, remove_tree};
 use super::unbound::remove_durably;
 use super::{DataDir, DataDirError, Identity, LOCK_NAME, SNAPSHOTS_NAME, copies, marker, names, reserve};
-use crate::config::{BELOW_MEMBER, SUFFIX_IN_MEMBER, given_directory, own_directory};
-use crate::storage::disk::{self, Exchanger};
+use crate::config::{given_directory, own_directory};
 
 /// With this file, releases before 0.9.0 took a missing marker as a request to empty the member.
 pub(super) const SEALED_NAME: &str = "member.sealed";
@@ -27,7 +29,7 @@ const TRIAL_NAME: &str = "member.exchange-trial";
 const OTHER_FILES_PREFIX: &str = "member.other-files-";
 
 /// Whether [`prepare`] would begin a move, after which earlier releases need the commands of a rollback.
-pub(crate) fn would_begin(given: &Path) -> bool {
+pub fn would_begin(given: &Path) -> bool {
     is_at_the_top(given) && !given.join(BELOW_MEMBER).exists()
 }
 
@@ -39,7 +41,7 @@ fn is_at_the_top(given: &Path) -> bool {
 ///
 /// # Errors
 /// See [`DataDirError`]. After a failed move, a repetition continues it.
-pub(crate) fn prepare(given: &Path) -> Result<Vec<String>, DataDirError> {
+pub fn prepare(given: &Path) -> Result<Vec<String>, DataDirError> {
     let warnings = if is_at_the_top(given) { relocate(given)? } else { Vec::new() };
     let path = own_directory(given, true);
     etcd::check_marker(&path)?;

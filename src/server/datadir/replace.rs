@@ -17,9 +17,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use metcd_storage::{disk, linux};
+
 use super::identity::{IDENTITY_NAME, verified, write_verified};
 use super::{DataDir, DataDirError, LOCK_NAME, copies, names, reserve};
-use crate::storage::{disk, linux};
 
 pub(super) const NEXT_NAME: &str = "next";
 const MARKER_NAME: &str = "replacing";
@@ -31,7 +32,7 @@ impl DataDir {
     ///
     /// # Errors
     /// Leftovers of an earlier attempt cannot be deleted, or a subdirectory is a mount point.
-    pub fn begin_next(&self) -> Result<PathBuf, DataDirError> {
+    pub(crate) fn begin_next(&self) -> Result<PathBuf, DataDirError> {
         if let Some(mounted) = mount_point_in(self.path()).map_err(|source| DataDirError::io(self.path(), source))? {
             return Err(DataDirError::PartMounted(mounted.display().to_string()));
         }
@@ -48,13 +49,13 @@ impl DataDir {
     }
 
     /// Discards the content of [`begin_next`](Self::begin_next). Leftovers are deleted when the directory is next opened.
-    pub fn give_up_next(&self) {
+    pub(crate) fn give_up_next(&self) {
         let _ = remove_tree(&self.path().join(NEXT_NAME));
     }
 
     /// Installs the new content, which must be complete, durable and closed. Returns the path of the old content. An interrupted
     /// replacement is completed when the directory is next opened.
-    pub fn finish_next(self) -> Result<PathBuf, DataDirError> {
+    pub(crate) fn finish_next(self) -> Result<PathBuf, DataDirError> {
         let io_error = |source| DataDirError::io(self.path(), source);
         let kept = copies::next_name(self.path()).map_err(io_error)?;
         let next = self.path().join(NEXT_NAME);

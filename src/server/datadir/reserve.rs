@@ -5,18 +5,17 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use metcd_storage::disk::{free_bytes, sync_dir};
+use metcd_storage::linux;
 use rustix::fs::FallocateFlags;
 
-use crate::storage::disk::{free_bytes, sync_dir};
-use crate::storage::linux;
-
 /// The size of the reserve file.
-pub const BYTES: u64 = 16 << 20;
+pub(crate) const BYTES: u64 = 16 << 20;
 
 pub(super) const NAME: &str = "reserve";
 
 /// Creates the file if twice [`BYTES`] are free. Returns whether the file exists.
-pub fn keep(data_dir: &Path) -> io::Result<bool> {
+pub(crate) fn keep(data_dir: &Path) -> io::Result<bool> {
     let path = data_dir.join(NAME);
     // In a copy of the directory, the file can have its size without its blocks.
     if exists(data_dir) && path.metadata()?.blocks() * 512 >= BYTES {
@@ -33,12 +32,12 @@ pub fn keep(data_dir: &Path) -> io::Result<bool> {
 }
 
 /// Returns whether the file exists with its full size.
-pub fn exists(data_dir: &Path) -> bool {
+pub(crate) fn exists(data_dir: &Path) -> bool {
     fs::metadata(data_dir.join(NAME)).is_ok_and(|meta| meta.len() >= BYTES)
 }
 
 /// Deletes the file. Returns whether it existed.
-pub fn release(data_dir: &Path) -> io::Result<bool> {
+pub(crate) fn release(data_dir: &Path) -> io::Result<bool> {
     match fs::remove_file(data_dir.join(NAME)) {
         Ok(()) => sync_dir(data_dir).map(|()| true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

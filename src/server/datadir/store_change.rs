@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use metcd_storage::store::{self, StoreBackend};
+
 use super::{DataDir, DataDirError, Identity, STORE_NAME, names, replace};
-use crate::config::StoreBackend;
-use crate::storage::store;
 
 /// Returns the store of a data directory, without opening it. Opening reports unreadable files.
 pub(crate) fn store_backend_of(path: &Path) -> Option<StoreBackend> {

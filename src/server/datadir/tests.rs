@@ -1,5 +1,9 @@
+use metcd_core::replica::boot::is_outdated;
+use metcd_storage::store::StoreBackend;
+use metcd_storage::wal::WalEngine;
+
 use super::*;
-use crate::config::{self, StoreBackend, WalEngine};
+use crate::config;
 
 fn config(path: &Path) -> Config {
     let mut config = Config::default();

@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::{fs, io};
 
+use metcd_storage::disk;
 use serde::{Deserialize, Serialize};
 
 use super::identity::{hex_always, read_toml, write_toml};
 use super::origin::{CLAIM_NAME, EtcdPast, Founding, ORIGIN_NAME, SOURCE_NAME};
 use super::{DataDir, DataDirError, advertised, names};
 use crate::config::InitialMember;
-use crate::storage::disk;
 
 pub(super) const UNBOUND_NAME: &str = "first-start.toml";
 pub(super) const DISCARDED_NAME: &str = "discarded";
@@ -91,7 +91,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn write_unbound(&self, unbound: &Unbound) -> Result<(), DataDirError> {
+    pub(crate) fn write_unbound(&self, unbound: &Unbound) -> Result<(), DataDirError> {
         write_toml(&self.path.join(UNBOUND_NAME), unbound)
     }
 
@@ -108,7 +108,7 @@ impl DataDir {
     }
 
     /// Makes the next start treat the directory as empty. It must contain no acknowledged write.
-    pub fn note_discarded(&self) -> io::Result<()> {
+    pub(crate) fn note_discarded(&self) -> io::Result<()> {
         disk::write_atomically(&self.path.join(DISCARDED_NAME), b"The next start deletes this unused cluster.\n")
     }
 
@@ -116,7 +116,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The files cannot be written.
-    pub fn discard(&self) -> Result<(), DataDirError> {
+    pub(crate) fn discard(&self) -> Result<(), DataDirError> {
         self.note_discarded().map_err(|source| DataDirError::io(&self.path, source))?;
         complete_discard(&self.path)
     }

@@ -50,7 +50,7 @@ pub enum BodyError {
 }
 
 /// Returns whether an error or one of its sources is a body timeout (`408 request_timeout`).
-pub fn is_body_timeout(error: &(dyn StdError + 'static)) -> bool {
+pub(crate) fn is_body_timeout(error: &(dyn StdError + 'static)) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(BodyError::Timeout(_)) = error.downcast_ref() {

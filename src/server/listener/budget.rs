@@ -17,11 +17,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use metcd_core::resources::responses::{LARGE_BYTES, ResponseLimits, SMALL_BYTES};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::resources::responses::{LARGE_BYTES, ResponseLimits, SMALL_BYTES};
 
 /// The state of gzip for one response.
 const COMPRESSOR_BYTES: u64 = 384 << 10;
@@ -422,10 +421,9 @@ impl Charge {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
-
     use super::*;
-    use crate::resources::responses::RESERVE_BYTES;
+    use futures_util::FutureExt as _;
+    use metcd_core::resources::responses::RESERVE_BYTES;
 
     const MAX_BYTES: u64 = 64 << 20;
 

@@ -17,6 +17,7 @@ use axum::http::{
 use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use metcd_core::state::auth::Credentials;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
@@ -33,22 +34,21 @@ use super::shared::ListenerShared;
 use super::timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT};
 use super::tls::{Accepted, Acceptor, Socket, TLS_HANDSHAKE};
 use super::{Remote, ServeStats, hold, problem, stream};
-use crate::state::auth::Credentials;
 
 /// Response extension for long-lived, low-priority responses such as watches. At most `background_turns` such connections run
 /// concurrently, so that 10,000 watches woken by one change do not delay other requests. Ignored for HTTP/2, where requests share the
 /// connection.
 #[derive(Debug, Clone, Copy)]
-pub struct Background;
+pub(crate) struct Background;
 
 /// Response extension that overrides [`write_timeout`](super::ServeLimits::write_timeout). `None` disables the timeout. Use it only for bodies that are produced
 /// on demand, so that a stalled client costs only the socket buffers.
 #[derive(Debug, Clone, Copy)]
-pub struct WriteTimeout(pub Option<Duration>);
+pub(crate) struct WriteTimeout(pub Option<Duration>);
 
 /// Request extension that marks a TLS connection.
 #[derive(Debug, Clone, Copy)]
-pub struct OverTls;
+pub(crate) struct OverTls;
 
 /// A connection permit, released on drop.
 pub(super) struct ConnectionPermit(Option<OwnedSemaphorePermit>, Arc<ServeStats>);

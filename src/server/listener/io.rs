@@ -9,6 +9,7 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
+use metcd_storage::linux::set_user_timeout;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
@@ -19,7 +20,6 @@ use super::request_line::RequestLine;
 use super::timeouts::NO_TIMEOUT;
 use super::tls::{Socket, tcp};
 use super::{ServeLimits, problem};
-use crate::storage::linux::set_user_timeout;
 
 /// Size at which a batch of HTTP/2 writes is sent. Clients accept frames of 16 KiB, and a system call for each costs more than a copy.
 const GATHERED_BYTES: usize = 256 << 10;

@@ -6,10 +6,9 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use metcd_client::socket_url::as_tcp;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
-
-use crate::socket_url::as_tcp;
 
 /// The kernel lowers it to `net.core.somaxconn`, which tokio requests only for Unix sockets. All clients connect at once after a failover.
 const BACKLOG: u32 = i32::MAX.cast_unsigned();
@@ -18,7 +17,7 @@ const SOCKET_CLIENT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr:
 
 /// Request extension for a listener that other machines cannot reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LocalListener {
+pub(crate) enum LocalListener {
     /// A loopback address. Set only with [`super::ServeLimits::marks_loopback`].
     Loopback,
     /// A Unix socket.
@@ -26,7 +25,7 @@ pub enum LocalListener {
 }
 
 /// A listening socket of any kind.
-pub enum Listening {
+pub(crate) enum Listening {
     Tcp(TcpListener),
     /// A TCP port that serves both TLS and plaintext.
     Mixed(TcpListener),
@@ -80,7 +79,7 @@ fn listen(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Binds an address. As in Go, a wildcard of either IP version accepts both versions, or only IPv4 on a machine without IPv6.
-pub async fn bind_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
+pub(crate) async fn bind_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
     if !address.ip().is_unspecified() {
         return bind_tcp(address);
     }
@@ -96,7 +95,7 @@ pub async fn bind_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// A listening Unix socket. Its file is deleted on drop.
-pub struct SocketFile {
+pub(crate) struct SocketFile {
     listener: UnixListener,
     path: PathBuf,
     /// Device and inode.
@@ -105,7 +104,7 @@ pub struct SocketFile {
 
 impl SocketFile {
     /// Creates the socket with the permissions of the umask. Replaces the socket of a crashed process, but no other file.
-    pub async fn bind(path: &Path) -> io::Result<SocketFile> {
+    pub(crate) async fn bind(path: &Path) -> io::Result<SocketFile> {
         if let Ok(found) = fs::symlink_metadata(path) {
             if !found.file_type().is_socket() {
                 return Err(io::Error::new(ErrorKind::AlreadyExists, "the file exists and is not a socket"));

@@ -33,7 +33,7 @@ mod connection;
 mod date;
 mod driver;
 mod frames;
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod hold;
 mod io;
 mod limits;
@@ -58,11 +58,29 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use body::is_body_timeout;
+pub(crate) use budget::{Admission, Charge, ResponseBudget, charge_compression};
+pub(crate) use connection::{Background, HttpService, OverTls, WriteTimeout};
+use connection::{ConnectionPermit, Protocol, run_connection};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+pub(crate) use hold::Downgraded;
 use http_body_util::BodyExt as _;
 use hyper_util::{rt::TokioTimer, server::conn::auto};
+use io::TCP_USER_TIMEOUT;
+use limits::background_turns;
+pub use limits::{OpenFiles, ServeLimits};
+pub(crate) use listening::{Listening, LocalListener, SocketFile, bind_dual_stack, bind_tcp};
+use metcd_storage::linux::set_user_timeout;
+pub use remote::Remote;
+pub(crate) use remote::{begin_health_check, cancel_at_half_close, client_address, end_health_check};
+use shared::ListenerShared;
+pub(crate) use slots::Slot;
+use slots::Slots;
 use socket2::{SockRef, TcpKeepalive};
+pub use stats::ServeStats;
+use stream::Streams;
+pub use tls::Acceptor;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,
@@ -70,34 +88,8 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::storage::linux::set_user_timeout;
-pub use body::{BodyError, RequestBody, is_body_timeout};
-pub(crate) use budget::{Admission, Charge, ResponseBudget, charge_compression};
-pub use connection::HttpService;
-pub use connection::{Background, OverTls, WriteTimeout};
-use connection::{ConnectionPermit, Protocol, run_connection};
-pub(crate) use hold::Downgraded;
-use io::TCP_USER_TIMEOUT;
-use limits::background_turns;
-pub use limits::{OpenFiles, ServeLimits};
-pub(crate) use listening::bind_tcp;
-pub use listening::{Listening, LocalListener, SocketFile, bind_dual_stack};
-pub use remote::Remote;
-pub(crate) use remote::{begin_health_check, cancel_at_half_close, client_address, end_health_check};
-use shared::ListenerShared;
-pub use slots::Slot;
-use slots::Slots;
-pub use stats::{ServeStats, ServeStatsView};
-use stream::Streams;
-pub use tls::Acceptor;
-
-/// Like [`serve_with`], without TLS and statistics.
-pub async fn serve<S: HttpService>(listener: TcpListener, service: S, limits: ServeLimits, shutdown: impl Future<Output = ()>) {
-    serve_with(listener, None, service, limits, Arc::default(), shutdown).await;
-}
-
 /// Serves until `shutdown` resolves and all connections are closed. The module documentation lists the limits.
-pub async fn serve_with<S: HttpService>(
+pub async fn serve<S: HttpService>(
     listener: TcpListener,
     tls: Option<Arc<Acceptor>>,
     service: S,
@@ -113,14 +105,14 @@ pub async fn serve_with<S: HttpService>(
 }
 
 /// A listening socket.
-pub struct Listener<S = TcpListener> {
+pub(crate) struct Listener<S = TcpListener> {
     pub socket: S,
     /// The socket serves plaintext even if the other sockets use TLS.
     pub is_plaintext: bool,
 }
 
-/// Like [`serve_with`], for several sockets that share the limits. `listeners` must not be empty.
-pub async fn serve_all<S: HttpService>(
+/// Like [`serve`], for several sockets that share the limits. `listeners` must not be empty.
+pub(crate) async fn serve_all<S: HttpService>(
     listeners: Vec<Listener<impl Into<Listening>>>,
     tls: Option<Arc<Acceptor>>,
     service: S,
@@ -325,7 +317,7 @@ fn http_builder(limits: &ServeLimits, stats: &Arc<ServeStats>) -> auto::Builder<
 }
 
 /// Reads a request body of at most `max_bytes` into a new buffer, which does not keep hyper's read buffer alive.
-pub async fn read_body<B>(body: B, max_bytes: usize) -> Result<bytes::Bytes, ReadBodyError<B::Error>>
+pub(crate) async fn read_body<B>(body: B, max_bytes: usize) -> Result<bytes::Bytes, ReadBodyError<B::Error>>
 where
     B: axum::body::HttpBody<Data = bytes::Bytes> + Unpin,
 {
@@ -350,7 +342,7 @@ where
 
 /// Error of [`read_body`].
 #[derive(Debug, thiserror::Error)]
-pub enum ReadBodyError<E> {
+pub(crate) enum ReadBodyError<E> {
     /// The body exceeds the limit.
     #[error("the body is too large")]
     TooLarge,

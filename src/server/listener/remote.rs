@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use axum::http::HeaderValue;
+use metcd_core::state::auth::Credentials;
 use parking_lot::Mutex;
 
 use super::activity::Activity;
 use super::{LocalListener, Slot};
-use crate::state::auth::Credentials;
 use crate::tls::ClientCertificate;
 
 tokio::task_local! {

@@ -71,7 +71,7 @@ pub struct Slot {
 
 impl Slot {
     /// Protects the connection if `user` returns an authenticated user. `user` is not called for a protected connection.
-    pub fn protect(&self, user: impl FnOnce() -> Option<String>) {
+    pub(crate) fn protect(&self, user: impl FnOnce() -> Option<String>) {
         if self.user.get().is_some() {
             return;
         }

@@ -64,14 +64,14 @@ impl ServeStats {
     }
 
     /// Enables `expose_remote_addr` at run time.
-    pub fn expose_addresses(&self) {
+    pub(crate) fn expose_addresses(&self) {
         if !self.exposes_addresses() {
             self.exposes_addresses.store(true, Relaxed);
         }
     }
 
     /// Records whether authentication is enabled. Only then are connections evicted; see [`Slot`](super::Slot).
-    pub fn set_authentication(&self, is_enabled: bool) {
+    pub(crate) fn set_authentication(&self, is_enabled: bool) {
         if self.has_authentication() != is_enabled {
             self.has_authentication.store(is_enabled, Relaxed);
         }
@@ -107,7 +107,7 @@ impl ServeStats {
     }
 
     /// Returns the number of connections whose TLS settings did not match. See [`ServeLimits::detects_tls`](super::ServeLimits::detects_tls).
-    pub fn tls_mismatches(&self) -> u64 {
+    pub(crate) fn tls_mismatches(&self) -> u64 {
         self.tls_mismatches.load(Relaxed)
     }
 
@@ -120,7 +120,7 @@ impl ServeStats {
     }
 
     /// Creates the counters of the peer listener. Inbound and outbound plaintext connections share one gauge.
-    pub fn of_peers(security: &Security) -> ServeStats {
+    pub(crate) fn of_peers(security: &Security) -> ServeStats {
         let mut stats = ServeStats::default();
         if let Security::ByKeys { plain: Some(plain), .. } = security {
             stats.plain = plain.clone();
@@ -134,12 +134,12 @@ impl ServeStats {
     }
 
     /// Sets the expiry of the current certificate, as Unix time.
-    pub fn set_certificate_end(&self, end: i64) {
+    pub(crate) fn set_certificate_end(&self, end: i64) {
         self.certificate_end.store(end, Relaxed);
     }
 
     /// Counts a failed certificate reload.
-    pub fn note_certificate_error(&self) {
+    pub(crate) fn note_certificate_error(&self) {
         self.certificate_errors.fetch_add(1, Relaxed);
     }
 }

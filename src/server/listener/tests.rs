@@ -53,7 +53,7 @@ impl Server {
         let address = listener.local_addr().expect("address");
         let (stop, stopped) = oneshot::channel::<()>();
         let stats = Arc::new(ServeStats::default());
-        let task = tokio::spawn(serve_with(listener, acceptor.clone(), router, limits, stats.clone(), async move {
+        let task = tokio::spawn(serve(listener, acceptor.clone(), router, limits, stats.clone(), async move {
             let _ = stopped.await;
         }));
         Server {

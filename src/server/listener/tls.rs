@@ -105,7 +105,7 @@ impl Acceptor {
 
     /// Selects whether a client certificate authenticates the user in its common name.
     #[must_use]
-    pub fn authenticating_users(self, authenticates_users: bool) -> Acceptor {
+    pub(crate) fn authenticating_users(self, authenticates_users: bool) -> Acceptor {
         Acceptor {
             authenticates_users,
             ..self
@@ -114,7 +114,7 @@ impl Acceptor {
 
     /// Selects whether peers can connect with another certificate than that of their listener.
     #[must_use]
-    pub fn with_separate_peer_certificates(self, has_separate_peer_certificates: bool) -> Acceptor {
+    pub(crate) fn with_separate_peer_certificates(self, has_separate_peer_certificates: bool) -> Acceptor {
         Acceptor {
             has_separate_peer_certificates,
             ..self
@@ -123,7 +123,7 @@ impl Acceptor {
 
     /// Verifies the client certificates of open connections with `verifier` from now on. Call it after [`replace`](Self::replace), so that
     /// no handshake with the previous configuration is missed.
-    pub fn verify_with(&self, verifier: Arc<dyn ClientCertVerifier>) {
+    pub(crate) fn verify_with(&self, verifier: Arc<dyn ClientCertVerifier>) {
         self.verifier.send_replace(Some(verifier));
     }
 
@@ -135,7 +135,7 @@ impl Acceptor {
     /// Configures the acceptor for the peer port. It shares a thread with Raft, so at most one handshake starts per `pause`. Clients are
     /// referred to `client_url`.
     #[must_use]
-    pub fn for_members(self, pause: Duration, client_url: String) -> Acceptor {
+    pub(crate) fn for_members(self, pause: Duration, client_url: String) -> Acceptor {
         let pace = Turns::every(pause);
         let members = Some(ForMembers { pace, client_url });
         Acceptor { members, ..self }
@@ -167,7 +167,7 @@ impl Acceptor {
     }
 
     /// Closes all open connections after their requests complete.
-    pub fn end_connections(&self) {
+    pub(crate) fn end_connections(&self) {
         self.endings.send_modify(|endings| *endings += 1);
     }
 

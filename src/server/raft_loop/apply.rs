@@ -7,18 +7,18 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use metcd_core::replica::applier::{Applier, ApplyResults};
+use metcd_core::replica::{self, ApplyJob, Fatal};
+use metcd_core::state::auth::AccountChange;
+use metcd_core::state::{SnapshotView, StateError, run_length};
+use metcd_storage::disk::SpaceWait;
+use metcd_storage::snapshot::{self, files as snapshot_files};
 use raft::eraftpb::Entry;
 use tokio::sync::oneshot;
 
 use super::garbage::{GarbagePacer, SavedTime};
 use super::stages::{ApplyTimes, ProposalResult};
 use super::{AppliedBatch, Event, NodeShared, Predecessor};
-use crate::replication::replica::applier::{Applier, ApplyResults};
-use crate::replication::replica::{self, ApplyJob, Fatal};
-use crate::snapshot::{self, files as snapshot_files};
-use crate::state::auth::AccountChange;
-use crate::state::{SnapshotView, StateError, run_length};
-use crate::storage::disk::SpaceWait;
 
 /// Time between two checks whether a pin still delays garbage collection.
 const PIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -39,7 +39,7 @@ enum ApplyError {
     #[error(transparent)]
     State(#[from] StateError),
     #[error(transparent)]
-    Store(#[from] crate::storage::store::StoreError),
+    Store(#[from] metcd_core::kv_store::StoreError),
     #[error(transparent)]
     Snapshot(#[from] snapshot::SnapshotError),
     #[error("snapshot: {0}")]

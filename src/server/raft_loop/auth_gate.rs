@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use metcd_core::replica::AuthBarrier;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::{NodeShared, Unavailable};
-use crate::replication::replica::AuthBarrier;
 
 /// The time for which a request that needs no quorum waits for a leader.
 const LEADERLESS_WAIT: Duration = Duration::from_secs(1);

@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use metcd_core::state::command::Stamp;
+use metcd_core::state::{State, StateReader};
 use parking_lot::Mutex;
 use protobuf::{CodedOutputStream, ProtobufResult};
 use raft::eraftpb::Entry;
 
 use super::time_of_day;
-use crate::state::command::Stamp;
-use crate::state::{State, StateReader};
 
 /// The protobuf field number of each entry in [`AppliedBatch::encoded`].
 const ENTRY_FIELD: u32 = 15;
@@ -22,7 +22,7 @@ const BATCH_OVERHEAD: u64 = 208;
 
 /// Identifies the history that leads to an index. Copies of a data directory repeat indexes and terms, but not the times of their entries.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Link {
+pub(crate) struct Link {
     /// The term of the entry.
     #[prost(uint64, tag = "1")]
     pub term: u64,
@@ -33,7 +33,7 @@ pub struct Link {
 
 impl Link {
     /// Returns the link at the applied index.
-    pub fn of(state: &State) -> Link {
+    pub(crate) fn of(state: &State) -> Link {
         Link {
             term: state.applied().term,
             cluster_time_ms: state.reader().cluster_time_ms(),
@@ -41,7 +41,7 @@ impl Link {
     }
 
     /// Returns the link after those of the following `entries` that do not exceed `index`.
-    pub fn at(self, entries: &[Entry], index: u64) -> Link {
+    pub(crate) fn at(self, entries: &[Entry], index: u64) -> Link {
         let applied = entries.iter().take_while(|entry| entry.index <= index);
         applied.fold(self, |link, entry| Link {
             term: entry.term,
@@ -52,7 +52,7 @@ impl Link {
 
 /// The state before an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Predecessor {
+pub(crate) struct Predecessor {
     /// Its history.
     pub link: Link,
     /// The hash of its store.
@@ -61,7 +61,7 @@ pub struct Predecessor {
 
 impl Predecessor {
     /// Describes the state before its next entry.
-    pub fn of(state: &State) -> Predecessor {
+    pub(crate) fn of(state: &State) -> Predecessor {
         Predecessor {
             link: Link::of(state),
             hash: state.reader().hash(None).map_or(0, |(_, hash)| hash),
@@ -71,7 +71,7 @@ impl Predecessor {
 
 /// Consecutive applied entries, and the state after the last of them.
 #[derive(Debug, Clone)]
-pub struct AppliedBatch {
+pub(crate) struct AppliedBatch {
     /// The state before the first entry.
     pub before: Predecessor,
     /// Index of the first entry.
@@ -92,7 +92,7 @@ pub struct AppliedBatch {
 
 impl AppliedBatch {
     /// Describes `entries`, which `reader` has just applied. Returns `None` if there are none. The caller sets `before`.
-    pub fn of(entries: &[Entry], reader: &StateReader) -> Option<AppliedBatch> {
+    pub(crate) fn of(entries: &[Entry], reader: &StateReader) -> Option<AppliedBatch> {
         let (first, last) = (entries.first()?, entries.last()?);
         let (revision, hash) = reader.hash(None).ok()?;
         let time_ms = entries.iter().rev().find_map(|entry| Stamp::time_of_day(&entry.context));
@@ -127,14 +127,14 @@ fn encode(entries: &[Entry]) -> ProtobufResult<Bytes> {
 
 /// The backlog no longer contains the requested entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Dropped {
+pub(crate) struct Dropped {
     /// Index of the newest entry in the backlog.
     pub newest: u64,
 }
 
 /// A bounded queue of consecutive [`AppliedBatch`]es.
 #[derive(Debug)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     max_bytes: u64,
     queue: Mutex<Queue>,
 }
@@ -165,18 +165,18 @@ impl Queue {
 
 impl Backlog {
     /// Creates a backlog of at most `max_bytes`. The newest batch is kept even if it is larger.
-    pub fn new(max_bytes: u64) -> Backlog {
+    pub(crate) fn new(max_bytes: u64) -> Backlog {
         let queue = Mutex::default();
         Backlog { max_bytes, queue }
     }
 
     /// Returns the size limit.
-    pub fn max_bytes(&self) -> u64 {
+    pub(crate) fn max_bytes(&self) -> u64 {
         self.max_bytes
     }
 
     /// Appends a batch. A batch that does not follow the previous one, as after the installation of a snapshot, replaces all batches.
-    pub fn push(&self, batch: AppliedBatch) {
+    pub(crate) fn push(&self, batch: AppliedBatch) {
         let mut queue = self.queue.lock();
         let is_detached = queue.batches.back().is_some_and(|newest| batch.first != newest.last + 1);
         while !queue.batches.is_empty() && (is_detached || queue.bytes + batch.size() > self.max_bytes) {
@@ -190,31 +190,31 @@ impl Backlog {
     ///
     /// # Errors
     /// The entry after `index` was dropped.
-    pub fn read_after(&self, index: u64, max_bytes: u64) -> Result<Vec<AppliedBatch>, Dropped> {
+    pub(crate) fn read_after(&self, index: u64, max_bytes: u64) -> Result<Vec<AppliedBatch>, Dropped> {
         let mut batches = Vec::new();
         self.visit_after(index, max_bytes, |batch| batches.push(batch.clone()))?;
         Ok(batches)
     }
 
     /// Returns the batch that contains the entry `index`, or that starts directly after it.
-    pub fn batch_at(&self, index: u64) -> Option<AppliedBatch> {
+    pub(crate) fn batch_at(&self, index: u64) -> Option<AppliedBatch> {
         let queue = self.queue.lock();
         let batch = queue.after(index.saturating_sub(1)).next();
         batch.filter(|batch| batch.first <= index + 1).cloned()
     }
 
     /// Returns the index of the newest entry, or 0.
-    pub fn newest(&self) -> u64 {
+    pub(crate) fn newest(&self) -> u64 {
         self.queue.lock().batches.back().map_or(0, |newest| newest.last)
     }
 
     /// Returns the index up to which the backup can be restored.
-    pub fn restorable(&self) -> u64 {
+    pub(crate) fn restorable(&self) -> u64 {
         self.queue.lock().restorable
     }
 
     /// Returns whether the entries after `index` have reached `max_bytes` or `max_age`, or were dropped.
-    pub fn is_due(&self, index: u64, max_bytes: u64, max_age: Duration) -> bool {
+    pub(crate) fn is_due(&self, index: u64, max_bytes: u64, max_age: Duration) -> bool {
         let mut oldest = None;
         let is_full = self.visit_after(index, max_bytes, |batch| _ = oldest.get_or_insert(batch.applied_at));
         is_full != Ok(false) || oldest.is_some_and(|oldest| oldest.elapsed() >= max_age)
@@ -237,7 +237,7 @@ impl Backlog {
     }
 
     /// Records the index up to which the backup can be restored.
-    pub fn set_restorable(&self, index: u64) {
+    pub(crate) fn set_restorable(&self, index: u64) {
         let mut queue = self.queue.lock();
         queue.restorable = index;
         if queue.batches.front().is_none_or(|oldest| oldest.first <= index + 1) {
@@ -249,7 +249,7 @@ impl Backlog {
     }
 
     /// Returns the age of the oldest applied entry that cannot be restored from the backup.
-    pub fn time_at_risk(&self) -> Duration {
+    pub(crate) fn time_at_risk(&self) -> Duration {
         let queue = self.queue.lock();
         let oldest = queue.after(queue.restorable).next().map(|batch| batch.applied_at);
         queue.dropped_since.or(oldest).map_or(Duration::ZERO, |since| since.elapsed())

@@ -11,7 +11,7 @@ use super::time_of_day;
 
 /// Exists on a member with `backup.url`.
 #[derive(Debug)]
-pub struct BackupShared {
+pub(crate) struct BackupShared {
     /// The entries to upload.
     pub backlog: Backlog,
     /// Written by the backup threads.
@@ -100,7 +100,7 @@ pub struct BackupStatus {
 
 impl BackupShared {
     /// Creates the shared state with a backlog of `buffer_bytes`.
-    pub fn new(buffer_bytes: u64) -> BackupShared {
+    pub(crate) fn new(buffer_bytes: u64) -> BackupShared {
         BackupShared {
             backlog: Backlog::new(buffer_bytes),
             status: Mutex::default(),
@@ -110,7 +110,7 @@ impl BackupShared {
     }
 
     /// Returns the current status.
-    pub fn report(&self) -> BackupStatus {
+    pub(crate) fn report(&self) -> BackupStatus {
         let status = self.status.lock().clone();
         let time_at_risk = status.is_uploader.then(|| self.backlog.time_at_risk());
         BackupStatus { time_at_risk, ..status }
@@ -159,7 +159,7 @@ impl BackupStatus {
 
     /// Returns the time since the last successful verification. A time in the future counts as an age too, so that a wrong clock cannot
     /// hide an old verification.
-    pub fn verified_age(&self) -> Option<Duration> {
+    pub(crate) fn verified_age(&self) -> Option<Duration> {
         let (_, time_ms) = self.verified?;
         Some(Duration::from_millis(time_of_day::now_ms().abs_diff(time_ms)))
     }

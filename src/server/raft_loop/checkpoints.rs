@@ -7,10 +7,11 @@ use std::sync::mpsc::Receiver;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use metcd_core::replica::{self, Checkpoint, CheckpointJob, Fatal};
+use metcd_core::state::SnapshotView;
+use metcd_storage::snapshot::{self, files as snapshot_files};
+
 use super::{Event, NodeShared};
-use crate::replication::replica::{self, Checkpoint, CheckpointJob, Fatal};
-use crate::snapshot::{self, files as snapshot_files};
-use crate::state::SnapshotView;
 
 /// The longest pause between two chunks of a snapshot.
 const MAX_PAUSE: Duration = Duration::from_millis(20);
@@ -28,7 +29,7 @@ pub(super) fn spawn(work: Receiver<CheckpointWork>, shared: Arc<NodeShared>, dir
             match job {
                 CheckpointJob::Make(view) => make(*view, &shared, &dir),
                 CheckpointJob::RemoveOlder(index) => log_failure(&dir, snapshot_files::remove_older(&dir, index)),
-                CheckpointJob::Remove(file) => log_failure(&file, crate::storage::disk::remove_gradually(&file)),
+                CheckpointJob::Remove(file) => log_failure(&file, metcd_storage::disk::remove_gradually(&file)),
             }
         }
     })
@@ -40,7 +41,7 @@ fn make(view: SnapshotView, shared: &NodeShared, dir: &Path) {
     let result = if shared.store.survives_crashes() {
         match shared.store.sync() {
             // A failed store sync is fatal, like a failed log sync (rule 5). Without space, the store later writes a new file from memory.
-            Err(error) if !error.is_disk_full() => return shared.fail(Fatal::new(error)),
+            Err(error) if !metcd_storage::store::is_disk_full(&error) => return shared.fail(Fatal::new(error)),
             synced => synced.map(|()| 0).map_err(|error| error.to_string()),
         }
     } else {

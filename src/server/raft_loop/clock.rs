@@ -3,9 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use metcd_core::replica::SteadyClock;
 use parking_lot::Mutex;
-
-use crate::replication::replica::SteadyClock;
 
 /// See [`SteadyClock`].
 #[derive(Debug)]

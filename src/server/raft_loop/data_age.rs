@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use metcd_core::consensus::Role;
 use tokio::time::{Instant, sleep_until};
 
 use super::NodeShared;
-use crate::replication::consensus::Role;
 
 /// Interval between two barriers of a voter. Each barrier causes a round of heartbeats.
 const VOTER_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Errors of proposals and read barriers.
 
-use crate::resources::Shortage;
-use crate::state::level::NotYet;
+use metcd_core::resources::Shortage;
+use metcd_core::state::level::NotYet;
 
 /// The reason why a member cannot serve a read or a write. A failed write can still be applied only after a timeout.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,7 +43,7 @@ pub enum TimeoutCause {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeError {
+pub(crate) enum ProposeError {
     /// The member cannot serve the command.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
@@ -69,7 +69,7 @@ impl Unavailable {
     }
 
     /// Returns the error for a data request to a witness.
-    pub fn of_witness() -> Unavailable {
+    pub(crate) fn of_witness() -> Unavailable {
         Unavailable::NotReady("this member is a witness and serves no data: use another member".into())
     }
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
 
+use metcd_core::consensus::proposals::Proposal;
+use metcd_core::replica::admission::Peer;
+use metcd_core::replica::{self, LeaderError, LeaderReply, LeaderRequest};
+use metcd_core::state::SnapshotView;
 use raft::eraftpb::{ConfChangeV2, ConfState, Message};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::stages::ProposalResult;
-use crate::replication::consensus::proposals::Proposal;
-use crate::replication::replica::admission::Peer;
-use crate::replication::replica::{self, LeaderError, LeaderReply, LeaderRequest};
-use crate::state::SnapshotView;
 
 /// Channel for the result of a proposal.
 pub struct Reply(pub(crate) oneshot::Sender<ProposalResult>);

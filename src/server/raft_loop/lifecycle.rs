@@ -2,13 +2,12 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use metcd_core::replica::{Fatal, Verdict};
 use tokio::sync::watch;
-
-use crate::replication::replica::{Fatal, Verdict};
 
 /// A phase in the lifecycle of the process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Phase {
+pub(crate) enum Phase {
     /// Serving.
     Running,
     /// Graceful shutdown is in progress. Requests are executed until their connections close.

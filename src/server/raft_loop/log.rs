@@ -7,13 +7,13 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use metcd_core::consensus::Persist;
+use metcd_core::consensus::log::FetchRequest;
+use metcd_core::replica::{self, Fatal, LogJob};
+use metcd_core::wal::{Wal, WalBatch, WalError};
 use raft::eraftpb::Entry;
 
 use super::{Event, NodeShared};
-use crate::replication::consensus::Persist;
-use crate::replication::consensus::log::FetchRequest;
-use crate::replication::replica::{self, Fatal, LogJob};
-use crate::storage::wal::{Wal, WalBatch, WalError};
 
 /// Maximum size of the entries in one sync.
 const MAX_BATCH_BYTES: usize = 8 << 20;

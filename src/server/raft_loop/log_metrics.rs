@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use metcd_core::wal::WalStats;
 use parking_lot::{Mutex, RwLock};
 
 use super::{Histogram, progress::ProgressCounter};
-use crate::storage::wal::WalStats;
 
 /// Duration above which a durable append is logged as a warning.
 const SLOW_APPEND: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ struct Append {
 
 /// Time spent in the slow appends that overlap an interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct WalShare {
+pub(crate) struct WalShare {
     /// Write time, excluding syncs.
     pub write: Duration,
     /// Sync time.
@@ -89,7 +89,7 @@ impl WalMetrics {
     }
 
     /// Sums the retained appends (over 10 ms) that overlap the interval.
-    pub fn share_of(&self, from: Instant, to: Instant) -> WalShare {
+    pub(crate) fn share_of(&self, from: Instant, to: Instant) -> WalShare {
         let mut share = WalShare::default();
         for append in self.notable.lock().iter() {
             let begun = append.ended.checked_sub(append.took).unwrap_or(append.ended);

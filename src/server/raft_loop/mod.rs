@@ -9,7 +9,7 @@
 //!
 //! The channels are unbounded, but their producers are limited. Events are limited by `raft.proposal_queue`, one read batch, the
 //! transport's windows and one unit of work per thread. Log jobs are limited by Raft's uncommitted bytes and in-flight appends. Apply jobs
-//! are limited by [`crate::replication::consensus::Options::max_unapplied_bytes`].
+//! are limited by [`metcd_core::consensus::Options::max_unapplied_bytes`].
 
 mod apply;
 mod auth_gate;
@@ -58,29 +58,30 @@ use log::LogWork;
 use renewals::{Renewal, Renewals};
 use shared::Published;
 
-pub use crate::telemetry::{Histogram, HistogramView};
-pub use backlog::{AppliedBatch, Backlog, Dropped, Link, Predecessor};
-pub use backup_status::{BackupShared, BackupStatus};
-pub(crate) use backup_status::{OwnerId, PeerBackup, PeerReport};
-pub(crate) use cluster_check::{CheckReport, CheckState};
-pub use error::{ProposeError, TimeoutCause, Unavailable};
-pub use event::{Event, Queued, Reply};
-pub use lifecycle::Phase;
-pub use log_metrics::{WalMetrics, WalShare};
+pub(crate) use crate::telemetry::{Histogram, HistogramView};
+pub(crate) use backlog::{AppliedBatch, Dropped, Link, Predecessor};
+pub(crate) use backup_status::{BackupShared, BackupStatus, OwnerId, PeerBackup, PeerReport};
+pub use cluster_check::{CheckReport, CheckState};
+pub use error::Unavailable;
+pub(crate) use error::{ProposeError, TimeoutCause};
+pub(crate) use event::{Event, Queued, Reply};
+pub(crate) use lifecycle::Phase;
+pub(crate) use log_metrics::{WalMetrics, WalShare};
 pub(crate) use quotas::count_quotas;
-pub use read_gate::ReadGate;
-pub use shared::{NodeMetrics, NodeShared, SharedParts};
-pub use stages::{ApplyTimes, StageTimes, Stages};
+pub(crate) use read_gate::ReadGate;
+pub(crate) use shared::{NodeShared, SharedParts};
+pub(crate) use stages::{ApplyTimes, StageTimes, Stages};
 pub(crate) use time_of_day::now_ms;
 
-use crate::replication::consensus::{Persist, Vitals, Wait};
-use crate::replication::replica::admission::Peer;
-use crate::replication::replica::applier::Applier;
-use crate::replication::replica::{self, Fatal, Job, LeaderError, LeaderReply, LeaderRequest, LogJob, Observed, Replica};
-use crate::replication::transport::{SnapshotSource, Transport};
-use crate::snapshot::SnapshotWriter;
-use crate::state::{SnapshotView, State};
-use crate::storage::wal::Wal;
+use metcd_core::consensus::{Persist, Vitals, Wait};
+use metcd_core::replica::admission::Peer;
+use metcd_core::replica::applier::Applier;
+use metcd_core::replica::{self, Fatal, Job, LeaderError, LeaderReply, LeaderRequest, LogJob, Observed, Replica};
+use metcd_core::state::{SnapshotView, State};
+use metcd_core::wal::Wal;
+use metcd_storage::snapshot::SnapshotWriter;
+
+use crate::transport::{SnapshotSource, Transport};
 
 /// Maximum number of events processed before jobs are executed. Bounds the latency of the first event.
 const MAX_EVENTS_PER_ROUND: usize = 4096;
@@ -499,7 +500,7 @@ impl RaftLoop {
             Job::NoteAdvertised(reported) => {
                 let data_dir = self.options.data_dir.clone();
                 self.side.spawn_blocking(move || {
-                    if let Err(error) = reported.write(&data_dir) {
+                    if let Err(error) = crate::datadir::advertised::write(&data_dir, &reported) {
                         tracing::warn!(
                             %error,
                             "cannot record the advertised name and URLs, the next start may advertise them again or miss a change"

@@ -17,7 +17,7 @@ pub(super) struct Round {
 
 /// Batches all readers that wait for the next ReadIndex round into one Raft read.
 #[derive(Debug, Default)]
-pub struct ReadGate {
+pub(crate) struct ReadGate {
     gathering: Mutex<Gathering>,
     /// No further round will be confirmed.
     closed: AtomicBool,

@@ -10,12 +10,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use metcd_core::replica::{self, LeaderRequest};
+use metcd_core::state::StateReader;
 use tokio::task::JoinSet;
 
 use super::{Event, NodeShared};
-use crate::replication::replica::{self, LeaderRequest};
-use crate::replication::transport::Transport;
-use crate::state::StateReader;
+use crate::transport::Transport;
 
 /// Keeps a batch within the size limit of a call.
 const MAX_BATCH: usize = 512;

@@ -6,6 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use metcd_core::consensus::proposals::{Gate, Proposal};
+use metcd_core::consensus::{HealthVerdict, PeerProgress, View};
+use metcd_core::kv_store::KvStore;
+use metcd_core::replica::admission::Admissions;
+use metcd_core::replica::{Fatal, Verdict, boot};
+use metcd_core::resources::Verdicts;
+use metcd_core::state::StateReader;
+use metcd_core::state::command::{Body, Command};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
@@ -22,15 +30,6 @@ use super::reach::Unreached;
 use super::stages::ProposalResult;
 use super::{BackupShared, Event, Histogram, ReadGate, TimeoutCause, Unavailable, WalMetrics};
 use crate::config::advice::{AdvisedId, JOIN_EMPTY_WITH_NEW_ID, MEMBER_REMOVE};
-use crate::datadir;
-use crate::replication::consensus::proposals::{Gate, Proposal};
-use crate::replication::consensus::{HealthVerdict, PeerProgress, View};
-use crate::replication::replica::admission::Admissions;
-use crate::replication::replica::{Fatal, Verdict};
-use crate::resources::Verdicts;
-use crate::state::StateReader;
-use crate::state::command::{Body, Command};
-use crate::storage::store::KvStore;
 
 /// Timeout in ticks for a proposal without a waiting caller.
 const UNATTENDED_TICKS: u64 = 200;
@@ -46,7 +45,7 @@ pub struct NodeShared {
     pub boot: u64,
     /// This member is a witness.
     pub is_witness: bool,
-    pub(crate) tick: Duration,
+    pub tick: Duration,
     /// Read access to the state machine.
     pub reader: StateReader,
     /// The store, for syncs on worker threads.
@@ -120,7 +119,7 @@ pub struct NodeMetrics {
 /// Consensus status that the replica last published.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Published {
-    pub(crate) view: View,
+    pub view: View,
     /// Replication progress of each member. Empty except on the leader.
     pub(crate) peers: Vec<PeerProgress>,
     pub(crate) proposals_pending: usize,
@@ -219,7 +218,7 @@ impl NodeShared {
     }
 
     /// Proposes a command without waiting for its result.
-    pub fn propose_unattended(&self, body: Body) {
+    pub(crate) fn propose_unattended(&self, body: Body) {
         let command = Command {
             seq: 0,
             idempotency: None,
@@ -239,7 +238,7 @@ impl NodeShared {
 
 impl NodeShared {
     /// Subscribes to lifecycle changes.
-    pub fn phases(&self) -> watch::Receiver<Phase> {
+    pub(crate) fn phases(&self) -> watch::Receiver<Phase> {
         self.life.follow()
     }
 
@@ -265,7 +264,7 @@ impl NodeShared {
     }
 
     /// Closes the store, unless that would mark the files of another directory as cleanly closed.
-    pub(super) fn close_store(&self) -> Result<(), crate::storage::store::StoreError> {
+    pub(super) fn close_store(&self) -> Result<(), metcd_core::kv_store::StoreError> {
         match self.is_directory_lost.load(Ordering::Acquire) {
             true => Ok(()),
             false => self.store.close(),
@@ -274,7 +273,7 @@ impl NodeShared {
 
     /// Stops this member and returns `true` if its data directory predates `known`, a boot ID that the cluster has seen.
     pub(crate) fn end_if_outdated(&self, known: u64) -> bool {
-        let is_outdated = datadir::is_outdated(self.boot, known);
+        let is_outdated = boot::is_outdated(self.boot, known);
         if is_outdated {
             self.fail(Fatal::older_copy());
         }
@@ -351,7 +350,7 @@ impl NodeShared {
     }
 
     /// Subscribes to changes of (term, leader ID). The ID is 0 if no leader is known.
-    pub fn leaderships(&self) -> watch::Receiver<(u64, u64)> {
+    pub(crate) fn leaderships(&self) -> watch::Receiver<(u64, u64)> {
         self.leadership.subscribe()
     }
 
@@ -429,7 +428,7 @@ impl NodeShared {
     }
 
     /// Waits until a local read is linearizable: joins the next ReadIndex round and waits for its index to be applied (rule 16).
-    pub async fn read_barrier(&self, deadline: Instant) -> Result<(), Unavailable> {
+    pub(crate) async fn read_barrier(&self, deadline: Instant) -> Result<(), Unavailable> {
         if self.is_witness {
             return Err(Unavailable::of_witness());
         }

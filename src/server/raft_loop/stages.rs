@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use metcd_core::state::outcome::CommandResult;
 use parking_lot::Mutex;
-
-use crate::state::outcome::CommandResult;
 
 /// A command's result, sent from the apply thread to the caller.
 #[derive(Debug)]
@@ -15,7 +14,7 @@ pub(crate) struct ProposalResult {
 
 /// Timestamps of applying a command on this member.
 #[derive(Debug, Clone, Copy)]
-pub struct ApplyTimes {
+pub(crate) struct ApplyTimes {
     /// The committed entry was queued for the apply thread.
     pub committed: Instant,
     /// The apply thread started the batch.
@@ -26,7 +25,7 @@ pub struct ApplyTimes {
 
 /// Duration of each stage of a request. Stages that the request did not reach are zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct StageTimes {
+pub(crate) struct StageTimes {
     /// Receiving the request body from the client.
     pub receive: Duration,
     /// Waiting for quorum confirmation and for the read index to be applied.
@@ -51,16 +50,16 @@ pub struct StageTimes {
 
 /// [`StageTimes`] shared by the layers that handle a request.
 #[derive(Debug, Default)]
-pub struct Stages(Mutex<StageTimes>);
+pub(crate) struct Stages(Mutex<StageTimes>);
 
 impl Stages {
     /// Returns the recorded durations.
-    pub fn times(&self) -> StageTimes {
+    pub(crate) fn times(&self) -> StageTimes {
         *self.0.lock()
     }
 
     /// Updates the recorded durations.
-    pub fn note(&self, note: impl FnOnce(&mut StageTimes)) {
+    pub(crate) fn note(&self, note: impl FnOnce(&mut StageTimes)) {
         note(&mut self.0.lock());
     }
 }

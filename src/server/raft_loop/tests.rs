@@ -7,6 +7,16 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use bytes::Bytes;
+use metcd_core::consensus::{self, Consensus};
+use metcd_core::kv_store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch};
+use metcd_core::replica::admission::Admissions;
+use metcd_core::replica::{self, Advertised, AdvertisedInfo, LeaderRequest, Replica};
+use metcd_core::sender::TransportLimits;
+use metcd_core::state::State;
+use metcd_core::state::command::{Body, LeaseGrant, LeaseRevoke, MemberRecord, Put};
+use metcd_core::wal::{LogStart, Recovered, Wal, WalBatch, WalError, WalStats};
+use metcd_storage::snapshot::{self, files as snapshot_files};
+use metcd_storage::wal::memory::{self, Disk, FaultAt, MemoryWal};
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use tokio::runtime::Handle;
@@ -17,19 +27,8 @@ use tokio::time::Instant;
 use super::renewals::{MAX_OVERLAPPING, Renewal, Renewals};
 use super::{Event, NodeShared, Options, Phase, ProposeError, SharedParts, Stages, Threads, TimeoutCause, Unavailable, start};
 use crate::api::node::Node;
-use crate::datadir::advertised::{Advertised, AdvertisedInfo};
-use crate::recovery;
-use crate::replication::consensus::{self, Consensus};
-use crate::replication::replica::admission::Admissions;
-use crate::replication::replica::{self, LeaderRequest, Replica};
-use crate::replication::transport::{Identity, PeerEvents, SenderIdentity, Transport, TransportLimits};
-use crate::snapshot::{self, files as snapshot_files};
-use crate::state::State;
-use crate::state::command::{Body, LeaseGrant, LeaseRevoke, MemberRecord, Put};
-use crate::storage::store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch};
-use crate::storage::wal::memory::{self, Disk, FaultAt, MemoryWal};
-use crate::storage::wal::{LogStart, Recovered, Wal, WalBatch, WalError, WalStats};
 use crate::tls::Security;
+use crate::transport::{Identity, PeerEvents, SenderIdentity, Transport};
 
 const SNAPSHOT_ENTRIES: u64 = 5;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -214,8 +213,8 @@ fn start_among(initial_members: &[u64], hang_timeout: Duration) -> Member {
     let state = bootstrapped(store.clone(), initial_members);
     let mut wal = memory::open(&disk).expect("opens");
     let applied = state.applied();
-    let image = recovery::reconcile(&mut wal, &applied, Some(1), u64::MAX, &mut |_| {
-        Ok::<_, crate::storage::wal::WalError>(())
+    let image = metcd_storage::replay::reconcile(&mut wal, &applied, Some(1), u64::MAX, &mut |_| {
+        Ok::<_, metcd_core::wal::WalError>(())
     })
     .expect("reconciles");
     let options = consensus::Options {

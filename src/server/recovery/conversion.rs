@@ -2,15 +2,16 @@
 
 use std::path::Path;
 
+use metcd_client::member_url::MemberUrl;
+use metcd_core::state::command::{MemberRecord, MemberRole};
+use metcd_storage::disk::create_dir_durably;
+use metcd_storage::snapshot::etcd::{Directory, EtcdFile, EtcdFileError, EtcdMember, Import, log_directory};
+use metcd_storage::snapshot::{self, files};
+
 use super::RecoveryError;
 use crate::config::{Config, given_directory, parse_etcd_peer_url};
 use crate::datadir::etcd::{self, Reverted};
 use crate::datadir::{DataDir, origin};
-use crate::member_url::MemberUrl;
-use crate::snapshot::etcd::{Directory, EtcdFile, EtcdFileError, EtcdMember, Import, log_directory};
-use crate::snapshot::{self, files};
-use crate::state::command::{MemberRecord, MemberRole};
-use crate::storage::disk::create_dir_durably;
 
 /// The term of the entries that `etcdutl snapshot restore` and the first start of etcd write. A leader has a higher term.
 const FIRST_TERM: u64 = 1;
@@ -25,7 +26,7 @@ fn in_directory(data_dir: &Path) -> impl Fn(EtcdFileError) -> RecoveryError {
 /// Whether etcd would continue as a member with the directory `member`. An unreadable log counts.
 pub fn has_log_of_etcd(member: &Path, wal_dir: Option<&Path>) -> bool {
     let wal = log_directory(member, wal_dir);
-    !crate::snapshot::etcd::log_files(&wal).is_ok_and(|files| files.is_empty())
+    !metcd_storage::snapshot::etcd::log_files(&wal).is_ok_and(|files| files.is_empty())
 }
 
 /// Opens the files of etcd. Returns `None` if they contain no member and no keys, as after a failed attempt to join.
@@ -57,7 +58,7 @@ pub(super) fn open_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opti
 ///
 /// # Errors
 /// etcd is running, its files are unusable, or both programs have data that the other lacks.
-pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryError> {
+pub(crate) fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryError> {
     let Some(settings) = &config.as_etcd else { return Ok(None) };
     let found = select_data(config, settings.wal_dir.as_deref())?;
     if found.is_some() {
@@ -106,7 +107,7 @@ fn data_of_both(path: &Path) -> String {
 }
 
 /// Returns the error of [`find_data_of_etcd`] if etcd has run next to a member of metcd. Changes nothing.
-pub(crate) fn competing_data(path: &Path, directory: &Directory) -> Option<String> {
+pub fn competing_data(path: &Path, directory: &Directory) -> Option<String> {
     let has_both = DataDir::is_bound(path) && etcd::is_owned_by_etcd(path);
     if has_both && directory.last.term > FIRST_TERM && etcd::marker_before_revert(path).is_none() {
         return Some(data_of_both(path));
@@ -115,7 +116,7 @@ pub(crate) fn competing_data(path: &Path, directory: &Directory) -> Option<Strin
 }
 
 /// Returns the reason why this member cannot take part in a conversion, with the remedy.
-pub(crate) fn conversion_obstacle(config: &Config, directory: &Directory) -> Option<String> {
+pub fn conversion_obstacle(config: &Config, directory: &Directory) -> Option<String> {
     let path = given_directory(&config.node.data_dir).display();
     if config.node.witness {
         return Some(format!(
@@ -145,7 +146,7 @@ fn is_restored_snapshot(directory: &Directory, data_dir: &Path) -> Result<bool, 
 ///
 /// # Errors
 /// The files of etcd are unusable.
-pub fn digest_of_restored(directory: &Directory, data_dir: &Path) -> Result<u64, RecoveryError> {
+pub(crate) fn digest_of_restored(directory: &Directory, data_dir: &Path) -> Result<u64, RecoveryError> {
     if directory.last.term > FIRST_TERM {
         return Ok(0);
     }
@@ -159,7 +160,7 @@ pub fn peer_url_of(member: &EtcdMember) -> Option<String> {
 }
 
 /// Returns the URL at which the peers expect this member, if it advertises another one.
-pub(crate) fn other_registered_url(config: &Config, directory: &Directory) -> Option<String> {
+pub fn other_registered_url(config: &Config, directory: &Directory) -> Option<String> {
     let members = directory.members(directory.last.index);
     let own = members.iter().find(|member| member.id == directory.member_id)?;
     let is_advertised = |url: &String| parse_etcd_peer_url(url).is_ok_and(|url| url == config.advertise.peer_url);
@@ -223,7 +224,7 @@ fn members(config: &Config, directory: &Directory, level: u32) -> Result<(Vec<Me
 ///
 /// # Errors
 /// The files of etcd are unusable, or the snapshot cannot be written.
-pub fn convert(
+pub(crate) fn convert(
     config: &Config,
     directory: &Directory,
     snapshot_dir: &Path,

@@ -2,21 +2,22 @@
 
 use std::path::PathBuf;
 
+use metcd_core::state::command::MemberRecord;
+use metcd_storage::snapshot::etcd::KeyRecords;
+
 use super::RecoveryError;
 use super::new_cluster::{initial_members, new_directory, random_cluster_id, write_member};
 use super::offline::latest_state;
 use crate::config::{Config, InitialMember};
 use crate::datadir::origin::{self, EtcdPast, Origin};
 use crate::datadir::{DataDir, copies, etcd};
-use crate::snapshot::etcd::KeyRecords;
-use crate::state::command::MemberRecord;
 
 /// Removes all other members, unless `check` rejects the member list. Returns the path of the previous content, or `None` if there is no
 /// other member or no state.
 ///
 /// # Errors
 /// See [`RecoveryError`].
-pub fn keep_only_member(
+pub(crate) fn keep_only_member(
     config: &Config,
     data_dir: DataDir,
     check: impl FnOnce(&[MemberRecord]) -> Result<(), RecoveryError>,

@@ -12,10 +12,8 @@
 mod conversion;
 mod forced;
 mod from_etcd;
-mod log;
 mod new_cluster;
 mod offline;
-mod replay;
 mod revert;
 mod start;
 pub(crate) mod store_change;
@@ -25,24 +23,25 @@ mod suspect;
 use std::io;
 use std::path::PathBuf;
 
-pub(crate) use conversion::{competing_data, conversion_obstacle, other_registered_url};
-pub use conversion::{convert, digest_of_restored, find_data_of_etcd, has_log_of_etcd, peer_url_of};
-pub use forced::keep_only_member;
+pub use conversion::{competing_data, conversion_obstacle, has_log_of_etcd, other_registered_url, peer_url_of};
+pub(crate) use conversion::{convert, digest_of_restored, find_data_of_etcd};
+pub(crate) use forced::keep_only_member;
 pub use from_etcd::restore_from_etcd;
-pub use log::reconcile;
-pub use new_cluster::{REVISION_JUMP, Restored, create, prepare_restore, random_cluster_id, restore};
-pub use replay::replay;
-pub use revert::{RevertOptions, RevertedCluster, revert};
-pub(crate) use start::open_checked;
-pub use start::{RecoveredMember, check_formats, open};
+pub(crate) use new_cluster::random_cluster_id;
+pub use new_cluster::{Restored, create, prepare_restore, restore};
+pub use revert::{RevertOptions, revert};
+pub use start::{RecoveredMember, open};
+pub(crate) use start::{check_formats, open_checked};
 pub use survivor::force_new_cluster;
 
+use metcd_core::kv_store::StoreError;
+use metcd_core::state::StateError;
+use metcd_core::wal::WalError;
+use metcd_storage::replay::ReplayError;
+use metcd_storage::snapshot::SnapshotError;
+use metcd_storage::snapshot::etcd::EtcdFileError;
+
 use crate::datadir::{DataDirError, WAY_OUT};
-use crate::snapshot::SnapshotError;
-use crate::snapshot::etcd::EtcdFileError;
-use crate::state::StateError;
-use crate::storage::store::StoreError;
-use crate::storage::wal::WalError;
 
 /// The reason why stored data cannot be used. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -61,11 +60,9 @@ pub enum RecoveryError {
     Snapshot(#[from] SnapshotError),
     /// The snapshot file that contains the state is corrupted.
     #[error("{}: {source}: put an intact copy of this file there, or {WAY_OUT}", file.display())]
-    #[expect(missing_docs, reason = "the message describes the fields")]
     StateFile { file: PathBuf, source: SnapshotError },
     /// A snapshot or a data directory of etcd.
     #[error("{}: {source}", file.display())]
-    #[expect(missing_docs, reason = "the message describes the fields")]
     EtcdFile { file: PathBuf, source: EtcdFileError },
     /// An I/O error.
     #[error(transparent)]
@@ -73,6 +70,15 @@ pub enum RecoveryError {
     /// The requested operation is not possible.
     #[error("{0}")]
     Refused(String),
+}
+
+impl From<ReplayError> for RecoveryError {
+    fn from(error: ReplayError) -> Self {
+        match error {
+            ReplayError::State(error) => error.into(),
+            ReplayError::ConfChange(..) => RecoveryError::Refused(error.to_string()),
+        }
+    }
 }
 
 impl RecoveryError {

@@ -20,21 +20,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use metcd_core::kv_store::{KvStore as _, MemoryStore, Table, WriteBatch};
+use metcd_core::state::command::{FEATURE_LEVEL, MemberRecord};
+use metcd_core::state::reader::ReadError;
+use metcd_core::state::{LiveVersions, Record, State, level};
+use metcd_storage::disk::create_dir_durably;
+use metcd_storage::snapshot::{self, RecordSource, SnapshotError, SnapshotReader, files};
+
 use super::RecoveryError;
 use crate::config::Config;
 use crate::config::advice::{IN_MEMBER_LIST, JOIN, MEMBER_FLAG, SPECIFY_ID};
 use crate::datadir::DataDir;
 use crate::datadir::origin::{self, EtcdPast, Founding};
 use crate::datadir::unbound::{self, RestoredState, Unbound};
-use crate::snapshot::{self, RecordSource, SnapshotError, SnapshotReader, files};
-use crate::state::command::{FEATURE_LEVEL, MemberRecord};
-use crate::state::reader::ReadError;
-use crate::state::{LiveVersions, Record, State, level};
-use crate::storage::disk::create_dir_durably;
-use crate::storage::store::{KvStore as _, MemoryStore, Table, WriteBatch};
 
 /// Exceeds the number of revisions that a cluster can plausibly create after a backup.
-pub const REVISION_JUMP: u64 = 1_000_000_000;
+pub(crate) const REVISION_JUMP: u64 = 1_000_000_000;
 
 /// Converts a wall-clock time to a revision. This clock advances by 100,000 revisions per second, and stays below 10^14, which the JSON
 /// libraries of Lua still print exactly.
@@ -106,7 +107,7 @@ pub fn create(config: &Config, data_dir: &DataDir, cluster_id: u64, founding: Op
             Some(founding) if jumps => first_revision(restored.saturating_sub(REVISION_JUMP), founding.created_ms, level),
             Some(_) | None => restored,
         };
-        return snapshot::set_identity_at_level(&file, cluster_id, level, revision).map_err(of_file);
+        return snapshot::set_identity(&file, cluster_id, level, revision).map_err(of_file);
     }
     // The members of a cluster of an older release publish their levels later.
     write_empty(config, &snapshot_dir, cluster_id, founding.map_or(0, |founding| founding.level))
@@ -305,7 +306,7 @@ pub(super) fn new_cluster_id(digest: &[u8; 32], config: &Config, drops_tokens: b
 }
 
 /// Returns a cluster ID that no other cluster has. It is never 0, which encodes a missing ID on the wire.
-pub fn random_cluster_id() -> u64 {
+pub(crate) fn random_cluster_id() -> u64 {
     rand::random::<u64>().max(1)
 }
 

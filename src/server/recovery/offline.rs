@@ -3,14 +3,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::replay::replay;
+use metcd_core::kv_store::KvStore;
+use metcd_core::state::State;
+use metcd_storage::progress::Progress;
+use metcd_storage::replay::replay;
+use metcd_storage::snapshot::CHUNK_BYTES;
+use metcd_storage::store::{Scratch, StoreBackend};
+
 use super::{RecoveryError, start};
-use crate::config::{Config, StoreBackend};
+use crate::config::Config;
 use crate::datadir::DataDir;
-use crate::snapshot::CHUNK_BYTES;
-use crate::state::State;
-use crate::storage::store::{KvStore, Scratch};
-use crate::telemetry::Progress;
 
 /// Size of one read from the log.
 const READ_BYTES: u64 = 4 << 20;

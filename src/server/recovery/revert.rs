@@ -8,6 +8,10 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use metcd_core::state::State;
+use metcd_core::state::command::{Body, Command, EntryPayload};
+use metcd_storage::disk;
+use metcd_storage::snapshot::etcd::{self as etcd_snapshot, Bootstrap, EtcdMember, Export, Position};
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType};
 
@@ -16,10 +20,6 @@ use super::{RecoveryError, offline, start};
 use crate::config::Config;
 use crate::datadir::etcd::{self, Marker, Reverted};
 use crate::datadir::{DataDir, names};
-use crate::snapshot::etcd::{self as etcd_snapshot, Bootstrap, EtcdMember, Export, Position};
-use crate::state::State;
-use crate::state::command::{Body, Command, EntryPayload};
-use crate::storage::disk;
 
 /// The settings of etcd that the directory does not determine.
 #[derive(Debug, Clone, Default)]
@@ -213,7 +213,7 @@ fn members(state: &State, own_id: u64, has_tls: bool, without: &[String]) -> Res
         );
         !record.witness
     });
-    let member = |record: crate::state::command::MemberRecord| {
+    let member = |record: metcd_core::state::command::MemberRecord| {
         // etcd requires a port.
         let address = record.peer_url.trim_start_matches("http://").trim_end_matches('/');
         let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());

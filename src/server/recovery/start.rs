@@ -10,19 +10,21 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::thread;
 
+use metcd_core::consensus::LogImage;
+use metcd_core::kv_store::KvStore;
+use metcd_core::state::auth::AccountChange;
+use metcd_core::state::{State, StateError, run_length};
+use metcd_core::wal::{Recovered, Wal};
+use metcd_storage::disk::{self, create_dir_durably};
+use metcd_storage::replay::{log, replay_within};
+use metcd_storage::snapshot::{self, Check, SnapshotError, files};
+use metcd_storage::store::{self, MemberStore};
+use metcd_storage::wal;
 use raft::eraftpb::Entry;
 
-use super::replay::replay_within;
-use super::{RecoveryError, log, suspect};
+use super::{RecoveryError, suspect};
 use crate::config::Config;
 use crate::datadir::{DataDir, WAY_OUT};
-use crate::replication::consensus::LogImage;
-use crate::snapshot::{self, Check, SnapshotError, files};
-use crate::state::auth::AccountChange;
-use crate::state::{State, StateError, run_length};
-use crate::storage::disk::{self, create_dir_durably};
-use crate::storage::store::{self, KvStore, MemberStore};
-use crate::storage::wal::{self, Recovered, Wal};
 
 /// Maximum size of the unapplied entries in memory after startup.
 const HELD_BYTES: u64 = 16 << 20;
@@ -48,7 +50,7 @@ pub struct RecoveredMember {
 ///
 /// # Errors
 /// A marker belongs to another engine or a newer release.
-pub fn check_formats(config: &Config, data_dir: &DataDir) -> Result<(), RecoveryError> {
+pub(crate) fn check_formats(config: &Config, data_dir: &DataDir) -> Result<(), RecoveryError> {
     wal::check(config.wal.engine, &data_dir.wal_dir())?;
     store::check(config.store.backend, &data_dir.store_dir())?;
     let snapshot_dir = data_dir.snapshot_dir();

@@ -9,15 +9,17 @@
 
 use std::path::{Path, PathBuf};
 
-use super::replay::replay;
-use super::{RecoveryError, log, start, suspect};
-use crate::config::{Config, StoreBackend};
+use metcd_core::state::State;
+use metcd_core::wal::Wal;
+use metcd_storage::progress::Progress;
+use metcd_storage::replay::{log, replay};
+use metcd_storage::snapshot::{self, Check, files};
+use metcd_storage::store::{self, StoreBackend};
+use metcd_storage::{disk, wal};
+
+use super::{RecoveryError, start, suspect};
+use crate::config::Config;
 use crate::datadir::DataDir;
-use crate::snapshot::{self, Check, files};
-use crate::state::State;
-use crate::storage::wal::{self, Wal};
-use crate::storage::{disk, store};
-use crate::telemetry::Progress;
 
 /// The snapshot of a store on disk. Each start removes a file with such a name.
 const COPY_NAME: &str = "store-change.tmp";

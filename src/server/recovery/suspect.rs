@@ -1,12 +1,14 @@
 //! Decides at the start what happens to a store that may be corrupted or incomplete.
 
-use super::{RecoveryError, log};
+use metcd_core::state::State;
+use metcd_core::wal::Wal;
+use metcd_storage::progress::Progress;
+use metcd_storage::replay::log;
+use metcd_storage::snapshot::{self, Check, SnapshotError, files};
+use metcd_storage::store::{self, MemberStore};
+
+use super::RecoveryError;
 use crate::datadir::DataDir;
-use crate::snapshot::{self, Check, SnapshotError, files};
-use crate::state::State;
-use crate::storage::store::{self, MemberStore};
-use crate::storage::wal::Wal;
-use crate::telemetry::Progress;
 
 /// Discards a closed sled store that has failed a read, if the snapshot and the log can replace it. Opening the log has verified its entries.
 pub(super) fn discard_corrupted_store(data_dir: &DataDir, wal: &dyn Wal, check: Check<'_>) -> Result<(), RecoveryError> {

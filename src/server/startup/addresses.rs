@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use metcd_core::state::command::{Body, MemberRecord, MemberUpdate};
+
 use crate::config::Config;
 use crate::config::advice::{ADVERTISE_PEER, LISTEN_PEER};
-use crate::replication::raft_loop::NodeShared;
-use crate::replication::transport::Transport;
-use crate::state::command::{Body, MemberRecord, MemberUpdate};
+use crate::raft_loop::NodeShared;
+use crate::transport::Transport;
 
 /// Check interval while a member appears to have moved.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -28,7 +29,7 @@ const CONFIRMATIONS: u32 = 3;
 const UNREACHED_FOR: Duration = Duration::from_secs(2);
 
 /// Runs on every member until it stops.
-pub async fn keep_addresses(config: Arc<Config>, shared: Arc<NodeShared>, transport: Transport) {
+pub(crate) async fn keep_addresses(config: Arc<Config>, shared: Arc<NodeShared>, transport: Transport) {
     let mut moved = BTreeMap::new();
     let mut unreached = Unreached::default();
     for round in (0..IDLE_INTERVALS).cycle() {

@@ -8,15 +8,15 @@ use futures_util::future::join_all;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use crate::replication::raft_loop::{NodeShared, PeerBackup, PeerReport};
-use crate::replication::transport::Transport;
+use crate::raft_loop::{NodeShared, PeerBackup, PeerReport};
+use crate::transport::Transport;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped. Returns at once on a member without a backup.
-pub async fn follow(max_lag: Duration, shared: Arc<NodeShared>, transport: Transport) {
+pub(crate) async fn follow(max_lag: Duration, shared: Arc<NodeShared>, transport: Transport) {
     let Some(backup) = shared.backup.get() else { return };
     loop {
         let members = shared.reader.members().into_iter();

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use metcd_client::socket_url::SocketUrl;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,8 +17,7 @@ use crate::config::advice::{LISTEN_CLIENT, LISTEN_EXTRA_CLIENTS, LISTEN_METRICS}
 use crate::config::{Config, ListenUrl};
 use crate::datadir::address::{LocalAddress, RecordedAddress};
 use crate::listener::{self, Listener, Listening, ServeLimits, ServeStats, SocketFile};
-use crate::replication::raft_loop::{NodeShared, Phase, Unavailable};
-use crate::socket_url::SocketUrl;
+use crate::raft_loop::{NodeShared, Phase, Unavailable};
 
 /// Time for sending the last responses after a failed start.
 const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ pub(super) struct Clients {
 
 impl Clients {
     /// Binds the listeners. `id` is `None` if the member ID is not assigned yet.
-    pub async fn listen(config: &Config, id: Option<u64>) -> Result<Clients, ServerError> {
+    pub(crate) async fn listen(config: &Config, id: Option<u64>) -> Result<Clients, ServerError> {
         let mut listeners = Vec::new();
         for (position, url) in config.client_listeners().enumerate() {
             let setting = if position == 0 && !config.listen.sockets_only {
@@ -140,26 +140,26 @@ impl Clients {
     }
 
     /// Sets the member ID once it is assigned.
-    pub fn set_member(&self, id: u64) {
+    pub(crate) fn set_member(&self, id: u64) {
         self.member.store(id, Ordering::Relaxed);
     }
 
     /// Sets the reason why this member has no cluster yet, for the responses to clients.
-    pub fn set_waiting(&self, waiting: Option<router::Waiting>) {
+    pub(crate) fn set_waiting(&self, waiting: Option<router::Waiting>) {
         self.api.set_waiting(waiting);
     }
 
-    pub fn stats(&self) -> Arc<ServeStats> {
+    pub(crate) fn stats(&self) -> Arc<ServeStats> {
         self.stats.clone()
     }
 
     /// Routes requests to the member.
-    pub fn route_to(&self, api: router::Service) {
+    pub(crate) fn route_to(&self, api: router::Service) {
         self.api.started(api);
     }
 
     /// The returned task ends when the last connection closes during shutdown.
-    pub fn started(self, shared: Arc<NodeShared>) -> JoinHandle<()> {
+    pub(crate) fn started(self, shared: Arc<NodeShared>) -> JoinHandle<()> {
         tokio::spawn(expose_addresses(self.stats.clone(), shared.clone()));
         if self.stats.http2_hold.is_active() {
             spawn_while_running(&shared, end_hold(self.stats.clone(), shared.clone()));
@@ -170,7 +170,7 @@ impl Clients {
     }
 
     /// Fails the waiting requests after a failed start.
-    pub async fn give_up(self) {
+    pub(crate) async fn give_up(self) {
         self.api.give_up();
         drop(self.running);
         // Remaining connections are closed at exit.

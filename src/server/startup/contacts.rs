@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::probe::Contact;
 use crate::config::parse_etcd_peer_url;
-use crate::replication::transport::SenderIdentity;
+use crate::transport::SenderIdentity;
 
 /// A running cluster retries a member every 500 ms, and a member without a leader at each election timeout.
 const KEEP_FOR: Duration = Duration::from_secs(4);
@@ -20,14 +20,14 @@ const MAX_CONTACTS: usize = 32;
 
 /// The time of the last request of each contact.
 #[derive(Default)]
-pub struct Contacts {
+pub(crate) struct Contacts {
     last: Mutex<BTreeMap<Contact, Instant>>,
     /// Signals a new sender that addresses a member.
     pub arrived: Notify,
 }
 
 impl Contacts {
-    pub fn note(&self, sender: &SenderIdentity<'_>, to: u64) {
+    pub(crate) fn note(&self, sender: &SenderIdentity<'_>, to: u64) {
         let Some(peer_url) = sender.peer_url.and_then(|url| parse_etcd_peer_url(url).ok()) else {
             return;
         };
@@ -44,7 +44,7 @@ impl Contacts {
     }
 
     /// Returns the highest addressed member by peer URL.
-    pub fn recent(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn recent(&self) -> BTreeMap<String, u64> {
         let mut highest = BTreeMap::new();
         for contact in self.all() {
             let addressed = highest.entry(contact.peer_url).or_insert(0);
@@ -54,7 +54,7 @@ impl Contacts {
     }
 
     /// Returns the contacts that have not expired.
-    pub fn all(&self) -> BTreeSet<Contact> {
+    pub(crate) fn all(&self) -> BTreeSet<Contact> {
         let last = self.last.lock();
         let recent = last.iter().filter(|(_, at)| at.elapsed() < KEEP_FOR);
         recent.map(|(key, _)| key.clone()).collect()

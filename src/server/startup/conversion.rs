@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::cluster_check::Signals;
 use crate::datadir::etcd;
 use crate::datadir::origin::Source;
-use crate::replication::raft_loop::NodeShared;
+use crate::raft_loop::NodeShared;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 /// Election timeouts after which the peers are assumed to have stopped, or to have joined another member.
@@ -18,13 +18,13 @@ const MIN_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Whether this member has neither voted nor stored an entry, so that its cluster does not depend on it. The first snapshot has index 1
 /// and term 1, and a pre-vote keeps the term.
-pub fn is_unused(shared: &NodeShared) -> bool {
+pub(crate) fn is_unused(shared: &NodeShared) -> bool {
     let view = shared.view();
     view.term <= 1 && view.last_index <= 1
 }
 
 /// Runs until the cluster has committed an entry, or until it requests a new start.
-pub async fn follow(data_dir: PathBuf, election_timeout: Duration, shared: Arc<NodeShared>, signals: Arc<Signals>) {
+pub(crate) async fn follow(data_dir: PathBuf, election_timeout: Duration, shared: Arc<NodeShared>, signals: Arc<Signals>) {
     let deadline = Instant::now() + MIN_PATIENCE.max(ELECTION_TIMEOUTS * election_timeout);
     let mut has_warned = false;
     while shared.applied_index() <= 1 {

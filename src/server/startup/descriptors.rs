@@ -3,9 +3,11 @@
 //! A member exits if the log cannot open a file, so connections have lower limits: clients the lowest, then peers. The kernel assigns the
 //! lowest free number, so the descriptor of a new connection indicates how many files the process has open.
 
+use metcd_storage::store::StoreBackend;
+use metcd_storage::wal::WalEngine;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::config::{Config, StoreBackend, WalEngine};
+use crate::config::Config;
 use crate::listener::OpenFiles;
 
 /// Descriptors for journals, snapshots, log files and the runtime.
@@ -64,7 +66,7 @@ pub(super) struct Descriptors {
 
 impl Descriptors {
     /// Computes the limits for this process and the configured engines.
-    pub fn of(config: &Config) -> Descriptors {
+    pub(crate) fn of(config: &Config) -> Descriptors {
         Descriptors::within(open_files_limit().current.unwrap_or(u64::MAX), engine_files(config))
     }
 

@@ -1,8 +1,9 @@
 //! The reasons why a member does not start, or stops.
 
+use metcd_core::consensus;
+
 use crate::datadir::DataDirError;
 use crate::recovery::RecoveryError;
-use crate::replication::consensus;
 
 /// The reason why a member failed to start or stopped. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +22,6 @@ pub enum ServerError {
         "cannot listen on {address} for {what}: {source}. {} Choose another with {flag}",
         bind_hint(source)
     )]
-    #[expect(missing_docs, reason = "the message describes the fields")]
     Listen {
         what: &'static str,
         flag: &'static str,

@@ -4,10 +4,11 @@
 //! [`stopped`] or [`other_cluster`], it deletes the data directory and adds the member again. These lines therefore require proof that the directory
 //! cannot serve in that cluster.
 
+use metcd_core::replica::Verdict;
+
 use crate::api::{Api, Caller};
 use crate::config::{Config, given_directory};
 use crate::datadir::DataDirError;
-use crate::replication::replica::Verdict;
 
 /// Logs the main settings under the names of etcd's flags.
 pub(super) fn settings(config: &Config) {

@@ -62,7 +62,7 @@ pub fn certificate_warnings(config: &Config) -> Vec<String> {
 }
 
 /// Returns the reasons for which clients or peers that work with etcd can be rejected. They do not prevent startup.
-pub(crate) fn unsupported_certificates(config: &Config) -> Vec<String> {
+pub fn unsupported_certificates(config: &Config) -> Vec<String> {
     // The certificates of the clients are unknown, so each feature of their CA counts.
     let of_client_cas = flaws("tls.client.ca", &config.tls_client.ca, unsupported_in_ca_file)
         .into_iter()
@@ -101,7 +101,7 @@ fn rejected_chain(key: &str, cert: Option<&PathBuf>, ca: Option<&PathBuf>, usage
 }
 
 /// Returns a text for each certificate of a CA file that admits nobody because of a revocation.
-pub(crate) fn revoked_authorities(config: &Config) -> Vec<String> {
+pub fn revoked_authorities(config: &Config) -> Vec<String> {
     let (client, peer) = (&config.tls_client, &config.tls_peer);
     let read = |file| std::fs::read(file).unwrap_or_default();
     let mut texts = Vec::new();

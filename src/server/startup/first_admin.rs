@@ -9,20 +9,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use metcd_client::text;
+use metcd_core::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, DeleteNamed, PutRole, PutUser};
+use metcd_core::state::auth::needs::BuiltIn;
+use metcd_core::state::auth::{hash_of, hash_of_first_token, local_token_text, new_secret};
+use metcd_core::state::command::Body;
+use metcd_core::state::level;
+use metcd_core::state::outcome::CommandError;
+use metcd_storage::disk::{NewFile, temporary_name};
 use tokio::time::{Instant, sleep};
 
 use crate::api::node::Node;
 use crate::config::AuthConfig;
 use crate::datadir::{ADMIN_TOKEN, origin};
-use crate::replication::raft_loop::Stages;
-use crate::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, DeleteNamed, PutRole, PutUser};
-use crate::state::auth::needs::BuiltIn;
-use crate::state::auth::{hash_of, hash_of_first_token, local_token_text, new_secret};
-use crate::state::command::Body;
-use crate::state::level;
-use crate::state::outcome::CommandError;
-use crate::storage::disk::{NewFile, temporary_name};
-use crate::text;
+use crate::raft_loop::Stages;
 
 const RETRY: Duration = Duration::from_millis(100);
 const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ const WARN_AFTER: Duration = Duration::from_secs(10);
 const UNFINISHED: &str = "root_token_file";
 
 /// Replaces the local administrator token and returns its hash.
-pub fn write_local_token(data_dir: &Path) -> io::Result<[u8; 32]> {
+pub(crate) fn write_local_token(data_dir: &Path) -> io::Result<[u8; 32]> {
     let secret = new_secret(rand::random());
     let path = data_dir.join(ADMIN_TOKEN);
     let temporary = temporary_name(&path);
@@ -53,7 +53,7 @@ pub fn write_local_token(data_dir: &Path) -> io::Result<[u8; 32]> {
 ///
 /// # Errors
 /// The file is unreadable or contains no valid token.
-pub fn read_root_token(config: &AuthConfig) -> Result<Option<[u8; 32]>, String> {
+pub(crate) fn read_root_token(config: &AuthConfig) -> Result<Option<[u8; 32]>, String> {
     let Some(path) = &config.root_token_file else { return Ok(None) };
     let named = |why: &dyn std::fmt::Display| format!("auth.root_token_file {}: {why}", path.display());
     let text = text::read_file(path).map_err(|error| named(&error))?;
@@ -61,7 +61,7 @@ pub fn read_root_token(config: &AuthConfig) -> Result<Option<[u8; 32]>, String> 
 }
 
 /// Enables authentication, unless the cluster has the user `root` and is not freshly restored. `awaits_auth` blocks requests until that succeeds or turns out not to apply.
-pub async fn bootstrap_auth(node: Node, hash: [u8; 32], is_restored: bool, awaits_auth: Arc<AtomicBool>) {
+pub(crate) async fn bootstrap_auth(node: Node, hash: [u8; 32], is_restored: bool, awaits_auth: Arc<AtomicBool>) {
     let (begun, mut has_warned) = (Instant::now(), false);
     while !try_bootstrap(&node, hash, is_restored).await {
         if !has_warned && begun.elapsed() > WARN_AFTER {
@@ -79,7 +79,7 @@ pub async fn bootstrap_auth(node: Node, hash: [u8; 32], is_restored: bool, await
 }
 
 /// Deletes the role [`UNFINISHED`] once authentication is enabled, also after a crash. With it, a restart would undo a later `auth disable`.
-pub async fn finish_bootstrap(node: Node) {
+pub(crate) async fn finish_bootstrap(node: Node) {
     let is_current_and_enabled = async {
         node.reader().wait_auth_enabled().await;
         // The replay of the log can lack the role.
@@ -102,7 +102,7 @@ pub async fn finish_bootstrap(node: Node) {
 }
 
 /// Clears `awaits_auth` once the state has arrived. A join token implies that the cluster requires authentication.
-pub async fn learn_users(node: Node, awaits_auth: Arc<AtomicBool>) {
+pub(crate) async fn learn_users(node: Node, awaits_auth: Arc<AtomicBool>) {
     while node.ensure_serving().is_err() {
         sleep(RETRY).await;
     }
@@ -204,7 +204,7 @@ async fn change(node: &Node, caller: Option<CallerId>, change: AuthChange) -> Op
 }
 
 /// Deletes the restore marker once authentication is enabled, so that a later `auth disable` survives restarts.
-pub async fn finish_restore(node: Node, data_dir: PathBuf) {
+pub(crate) async fn finish_restore(node: Node, data_dir: PathBuf) {
     tokio::select! {
         () = node.reader().wait_auth_enabled() => {}
         () = node.shutting_down() => return,

@@ -2,6 +2,7 @@
 //! does not split a cluster that has a quorum.
 
 use futures_util::future::join_all;
+use metcd_core::state::command::MemberRecord;
 use tokio::runtime::Handle;
 
 use super::first_start::join::probing_transport;
@@ -9,7 +10,6 @@ use super::{ServerError, peer_tls, probe};
 use crate::config::Config;
 use crate::datadir::DataDir;
 use crate::recovery::{self, RecoveryError};
-use crate::state::command::MemberRecord;
 
 /// Makes a bound directory the only member of a new cluster, which its first start then creates.
 pub(super) async fn force_new_cluster(config: &Config, store: super::StoreSetting) -> Result<(), ServerError> {

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use metcd_core::resources::disk::{TOO_SMALL, WITNESS_BYTES, bytes_for_snapshots, next_check, shortage};
+use metcd_storage::disk::{self, Space};
 use tokio::task::JoinHandle;
 
 use super::ServerError;
 use crate::config::Config;
 use crate::config::advice::ETCDS_COMPACTION;
 use crate::datadir::{copies, reserve};
-use crate::replication::raft_loop::NodeShared;
-use crate::resources::disk::{TOO_SMALL, WITNESS_BYTES, bytes_for_snapshots, next_check, shortage};
-use crate::storage::disk::{self, Space};
+use crate::raft_loop::NodeShared;
 
 /// The interval of the checks that list directories or log a failure.
 const LONG_INTERVAL: Duration = Duration::from_secs(1);

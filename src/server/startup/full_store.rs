@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use metcd_client::v1::usage::Usage;
+
+use crate::api::{usage_query, usage_response};
 use crate::config::advice::ETCDS_COMPACTION;
-use crate::replication::raft_loop::NodeShared;
-use crate::v1::usage::Usage;
+use crate::raft_loop::NodeShared;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two equal warnings. Compaction can take a store across a threshold each second.
@@ -50,8 +52,8 @@ async fn largest(shared: &Arc<NodeShared>) -> Option<String> {
     let (shared, deadline) = (shared.clone(), Instant::now() + SCAN_WITHIN);
     let scan = move || {
         let mut proceed = || shared.life.is_running() && Instant::now() < deadline;
-        shared.reader.usage(&Usage::overview(), &mut proceed)
+        shared.reader.usage(&usage_query(Usage::overview()), &mut proceed)
     };
     let usage = tokio::task::spawn_blocking(scan).await.ok()?.ok()??;
-    Some(Usage::from(usage).largest())
+    Some(usage_response(usage).largest())
 }

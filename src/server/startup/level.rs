@@ -3,22 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use metcd_core::state::command::FEATURE_LEVEL;
+use metcd_core::state::level;
+
 use crate::config::{ClusterConfig, Config};
 use crate::datadir::DataDir;
-use crate::replication::raft_loop::NodeShared;
-use crate::state::command::FEATURE_LEVEL;
-use crate::state::level;
+use crate::raft_loop::NodeShared;
 
 /// Until the level is persisted, an older release detects it only later in its startup.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the feature level of this build, limited by `cluster.feature_level`.
-pub fn advertised(config: &ClusterConfig) -> u32 {
+pub(crate) fn advertised(config: &ClusterConfig) -> u32 {
     config.feature_level.map_or(FEATURE_LEVEL, |limit| limit.min(FEATURE_LEVEL))
 }
 
 /// Records the cluster's feature level in the data directory, so that an older release rejects the directory before opening it.
-pub async fn follow(config: Arc<Config>, shared: Arc<NodeShared>) {
+pub(crate) async fn follow(config: Arc<Config>, shared: Arc<NodeShared>) {
     let advertised = advertised(&config.cluster);
     let mut ticker = tokio::time::interval(INTERVAL);
     let mut noted = level::FIRST;

@@ -10,9 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use metcd_core::replica::Fatal;
+
 use crate::datadir::{WAY_OUT, names};
-use crate::replication::raft_loop::{NodeShared, Phase};
-use crate::replication::replica::Fatal;
+use crate::raft_loop::{NodeShared, Phase};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 

@@ -46,34 +46,33 @@ use tokio::sync::mpsc::{Sender, channel, unbounded_channel};
 use addresses::{keep_addresses, listed_urls};
 use clients::Clients;
 use descriptors::Descriptors;
-pub(crate) use first_start::dry_run::obstacles_at_peers;
+pub use first_start::dry_run::obstacles_at_peers;
 use first_start::{Listening, Settled, join};
 use peer_port::PeerPort;
 use peer_thread::PeerThread;
 use stop::Running;
-pub(crate) use store_setting::{StoreSetting, keep_stored_backend};
+pub use store_setting::{StoreSetting, keep_stored_backend};
 
 pub use self::error::ServerError;
+use metcd_core::consensus::{Consensus, stall_limit};
+use metcd_core::replica::admission::Admissions;
+use metcd_core::replica::{Fatal, Replica, Verdict};
+use metcd_core::state::level::WITNESSES;
+
 use self::error::no_transport;
 use self::first_admin::bootstrap_auth;
 use self::options::{
     advertised_info, backup_destination, election_timeout, protocol_options, replica_options, serve_limits, transport_limits,
 };
 use crate::api::node::Node;
-use crate::api::router;
-use crate::api::{Administration, Api};
-use crate::backup;
+use crate::api::{Administration, Api, router};
 use crate::config::{Config, Ui};
 use crate::datadir::{self, DataDir, origin};
-use crate::recovery;
-use crate::replication::consensus::{Consensus, stall_limit};
-use crate::replication::raft_loop::{self, NodeShared, Phase, SharedParts};
-use crate::replication::replica::admission::Admissions;
-use crate::replication::replica::{Fatal, Replica, Verdict};
-use crate::replication::transport::{Identity, PeerServer, Transport};
-use crate::state::level::WITNESSES;
+use crate::raft_loop::{self, NodeShared, Phase, SharedParts};
 use crate::telemetry::LogHandle;
 use crate::tls::Security;
+use crate::transport::{Identity, PeerServer, Transport};
+use crate::{backup, recovery};
 
 /// Time limit of a graceful shutdown.
 const STOP_WITHIN: Duration = Duration::from_secs(9);
@@ -81,17 +80,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(9);
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a member until `stop` resolves or the member fails.
-pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
-    run_with(config, StoreSetting::Default, log, stop).await
-}
-
-/// Like [`run`], and can change the store.
-pub(crate) async fn run_with(
-    config: Config,
-    store: StoreSetting,
-    log: LogHandle,
-    stop: impl Future<Output = ()>,
-) -> Result<(), ServerError> {
+pub async fn run(config: Config, store: StoreSetting, log: LogHandle, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
     tokio::spawn(orphans::collect());
     let drain = config.server.drain;
     // An invalid key file is reported before the member joins a cluster.
@@ -271,7 +260,7 @@ async fn start(
     let (found, member_store) = recovery::open_checked(&config, data_dir, None, &mut check_stop)?;
     member_store.begin_service();
     if found.state.applied().index == 0 {
-        advertised_info(&config, &name).write_first(data_dir.path())?;
+        crate::datadir::advertised::write_first(data_dir.path(), &advertised_info(&config, &name))?;
     }
     data_dir.note_log()?;
     let identity = Identity {

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::config::advice::AUTH_ENABLE;
-use crate::replication::raft_loop::NodeShared;
+use crate::raft_loop::NodeShared;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Logs the warnings once authentication is enabled.
-pub async fn warn_of(warnings: Vec<String>, shared: Arc<NodeShared>) {
+pub(crate) async fn warn_of(warnings: Vec<String>, shared: Arc<NodeShared>) {
     shared.reader.wait_auth_enabled().await;
     for warning in warnings {
         tracing::warn!("{warning}");
@@ -19,7 +19,11 @@ pub async fn warn_of(warnings: Vec<String>, shared: Arc<NodeShared>) {
 }
 
 /// Warns about an open client listener without authentication: at startup, and after each `auth disable`.
-pub async fn warn_without_authentication(address: Option<SocketAddr>, shared: Arc<NodeShared>, awaits_auth: Option<Arc<AtomicBool>>) {
+pub(crate) async fn warn_without_authentication(
+    address: Option<SocketAddr>,
+    shared: Arc<NodeShared>,
+    awaits_auth: Option<Arc<AtomicBool>>,
+) {
     let Some(address) = address else { return };
     let mut was_open = false;
     while shared.life.is_running() {

@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use metcd_core::consensus;
+use metcd_core::replica::{self, AdvertisedInfo};
+use metcd_core::sender::TransportLimits;
+
 use super::{ServerError, level};
 use crate::backup;
 use crate::config::Config;
 use crate::datadir::DataDir;
-use crate::datadir::advertised::{Advertised, AdvertisedInfo};
 use crate::listener::ServeLimits;
-use crate::replication::transport::{Identity, TransportLimits};
-use crate::replication::{consensus, replica};
+use crate::transport::Identity;
 
 /// Maximum time for which a removed member still receives messages or votes in the old configuration.
 const LINGER: Duration = Duration::from_secs(10);
@@ -103,7 +105,7 @@ pub(super) fn replica_options(
         keep_entries: limits.keep_entries,
         offer_ticks: OFFER_TICKS,
         store_survives_crashes,
-        applies_unsynced: config.store.backend == crate::config::StoreBackend::Memory,
+        applies_unsynced: config.store.backend == metcd_storage::store::StoreBackend::Memory,
         retain_history_ms: config.history.retain.as_millis() as u64,
         retain_revisions: config.history.retain_revisions,
         compaction_interval_ms: config
@@ -112,6 +114,6 @@ pub(super) fn replica_options(
             .map_or(0, |etcd| etcd.compaction_interval.as_millis() as u64),
         retain_idempotency_ms: config.idempotency.retain.as_millis() as u64,
         own: advertised_info(config, name),
-        advertised: Advertised::read(data_dir.path()),
+        advertised: crate::datadir::advertised::read(data_dir.path()),
     }
 }

@@ -23,7 +23,7 @@ pub(super) struct PeerPort {
 
 impl PeerPort {
     /// Fails for a used address or invalid TLS files, before a member that cannot start is registered with a cluster.
-    pub async fn bind(config: &Config) -> Result<PeerPort, ServerError> {
+    pub(crate) async fn bind(config: &Config) -> Result<PeerPort, ServerError> {
         let mut sockets = vec![bind(config, "peers", LISTEN_PEER.text(), config.listen.peer).await?.into_std()?];
         for address in &config.listen.extra_peers {
             sockets.push(bind(config, "peers", "listen.extra_peers", *address).await?.into_std()?);
@@ -44,7 +44,7 @@ impl PeerPort {
     }
 
     /// Returns a future that serves on the runtime that polls it. The ports close when it has ended and `self` is dropped.
-    pub fn serve<S: listener::HttpService, F: Future<Output = ()>>(
+    pub(crate) fn serve<S: listener::HttpService, F: Future<Output = ()>>(
         &self,
         app: S,
         shutdown: F,

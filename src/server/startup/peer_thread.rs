@@ -7,14 +7,14 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 /// The thread and its tasks run until [`stop`](Self::stop) or until this value is dropped.
-pub struct PeerThread {
+pub(crate) struct PeerThread {
     handle: Handle,
     stop: oneshot::Sender<()>,
     thread: std::thread::JoinHandle<()>,
 }
 
 impl PeerThread {
-    pub fn start() -> std::io::Result<PeerThread> {
+    pub(crate) fn start() -> std::io::Result<PeerThread> {
         let runtime = Builder::new_current_thread().enable_all().thread_name("metcd-peer-io").build()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
@@ -28,12 +28,12 @@ impl PeerThread {
     }
 
     /// Returns the handle for spawning tasks.
-    pub fn handle(&self) -> &Handle {
+    pub(crate) fn handle(&self) -> &Handle {
         &self.handle
     }
 
     /// Cancels the tasks and joins the thread.
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         let _ = self.stop.send(());
         let thread = self.thread;
         if !matches!(tokio::task::spawn_blocking(move || thread.join()).await, Ok(Ok(()))) {

@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use metcd_core::replica::admission::{Introduction, MemberTable, REINCARNATED};
+use metcd_core::replica::{self, Fatal, LeaderError, LeaderReply, LeaderRequest};
+use metcd_core::state::reader::Admission;
+use metcd_storage::snapshot::{self, SnapshotError};
 use raft::eraftpb::Message;
 use serde::{Deserialize as _, Serialize};
 use tokio::sync::mpsc;
@@ -15,12 +19,8 @@ use tokio::time::Instant;
 use super::cluster_check::Signals;
 use crate::api::node::{Alarms, Node};
 use crate::config::advice::{JOIN_EMPTY_WITH_NEW_ID, REMOVE_UNKNOWN_ID};
-use crate::replication::raft_loop::{CheckReport, Event, NodeShared, PeerReport, Queued};
-use crate::replication::replica::admission::{Introduction, MemberTable, REINCARNATED};
-use crate::replication::replica::{self, Fatal, LeaderError, LeaderReply, LeaderRequest};
-use crate::replication::transport::{Busy, PeerEvents, PeerRejection, PeerService, SenderIdentity, Transport};
-use crate::snapshot::{self, SnapshotError};
-use crate::state::reader::Admission;
+use crate::raft_loop::{CheckReport, Event, NodeShared, PeerReport, Queued};
+use crate::transport::{Busy, PeerEvents, PeerRejection, PeerService, SenderIdentity, Transport};
 
 /// Limit of queued peer messages. Above it, the sender gets `429` and treats this member as unreachable.
 const MAX_QUEUED_MESSAGES: usize = 16_384;
@@ -83,7 +83,7 @@ impl PeerEvents for Intake {
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Asks the leader whether removed members that contact this follower can exit.
-pub async fn ask_who_departed(shared: Arc<NodeShared>, transport: Transport) {
+pub(crate) async fn ask_who_departed(shared: Arc<NodeShared>, transport: Transport) {
     loop {
         tokio::time::sleep(ASK_INTERVAL).await;
         if !shared.admissions.lock().take_wish_for_departed() {
@@ -106,14 +106,14 @@ const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A sender that is not in the local member table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnknownPeer {
+pub(crate) struct UnknownPeer {
     member: u64,
     incarnation: u64,
     peer_url: String,
 }
 
 /// Fetches the member tables of unknown peers, sequentially and at a limited rate.
-pub async fn ask_unknown_peers(shared: Arc<NodeShared>, transport: Transport, mut unknown_peers: mpsc::Receiver<UnknownPeer>) {
+pub(crate) async fn ask_unknown_peers(shared: Arc<NodeShared>, transport: Transport, mut unknown_peers: mpsc::Receiver<UnknownPeer>) {
     while let Some(peer) = unknown_peers.recv().await {
         match fetch_table(&transport, &peer.peer_url, INTRODUCTION_TIMEOUT).await {
             Ok(table) => introduce(&shared, &peer, table),
@@ -143,7 +143,7 @@ fn introduce(shared: &NodeShared, peer: &UnknownPeer, table: MemberTable) {
 }
 
 /// Admission control and queue limit for peer messages in requests and responses.
-pub struct Intake {
+pub(crate) struct Intake {
     shared: Arc<NodeShared>,
     /// The queue of [`ask_unknown_peers`]. If it is full, the peer is queued with its next message.
     unknown_peers: mpsc::Sender<UnknownPeer>,
@@ -151,7 +151,7 @@ pub struct Intake {
 }
 
 impl Intake {
-    pub fn new(shared: Arc<NodeShared>, unknown_peers: mpsc::Sender<UnknownPeer>) -> Intake {
+    pub(crate) fn new(shared: Arc<NodeShared>, unknown_peers: mpsc::Sender<UnknownPeer>) -> Intake {
         Intake {
             shared,
             unknown_peers,
@@ -198,7 +198,7 @@ impl Intake {
 }
 
 /// Handles the requests of the peer listener.
-pub struct Service {
+pub(crate) struct Service {
     node: Node,
     intake: Arc<Intake>,
     snapshot_dir: PathBuf,
@@ -206,7 +206,7 @@ pub struct Service {
 }
 
 impl Service {
-    pub fn new(node: Node, intake: Arc<Intake>, snapshot_dir: PathBuf, check: Arc<Signals>) -> Service {
+    pub(crate) fn new(node: Node, intake: Arc<Intake>, snapshot_dir: PathBuf, check: Arc<Signals>) -> Service {
         Service {
             node,
             intake,

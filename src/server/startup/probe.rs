@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
+use metcd_client::{Client, ClientError, Member};
+use metcd_core::state::command::MemberRecord;
+use metcd_storage::snapshot::etcd::Digests;
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Client, ClientError, Member};
 use crate::datadir::unbound::Votes;
-use crate::replication::raft_loop::{CheckReport, CheckState};
-use crate::replication::transport::{FetchError, NO_CLUSTER, Transport};
-use crate::snapshot::etcd::Digests;
-use crate::state::command::MemberRecord;
+use crate::raft_loop::{CheckReport, CheckState};
+use crate::transport::{FetchError, NO_CLUSTER, Transport};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request that this member has rejected. Until a probe confirms it, it only names a URL to probe.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Contact {
+pub(crate) struct Contact {
     /// The URL that the sender advertises. In another namespace, it can lead to another server.
     pub peer_url: String,
     /// The cluster of the sender.
@@ -26,7 +26,7 @@ pub struct Contact {
 
 /// The result of a probe.
 #[derive(Debug, Clone, Default)]
-pub enum Response {
+pub(crate) enum Response {
     /// The first probe is in flight.
     #[default]
     Pending,
@@ -43,7 +43,7 @@ pub enum Response {
 
 /// The response of a member that belongs to no cluster yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub(crate) struct Report {
     pub id: Option<u64>,
     /// Identifies the data directory. It has no default, so that 0.3.0 is a foreign server, which prevents a creation.
     pub incarnation: u64,
@@ -64,7 +64,7 @@ pub struct Report {
 
 /// The log in a directory of etcd. A position is a term and an index.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EtcdLog {
+pub(crate) struct EtcdLog {
     pub cluster_id: u64,
     pub member_id: u64,
     pub last: (u64, u64),
@@ -92,7 +92,7 @@ pub struct EtcdLog {
 
 /// The member of a cluster that responded at a peer URL.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub struct Remote {
+pub(crate) struct Remote {
     #[serde(skip)]
     pub cluster_id: u64,
     #[serde(default)]
@@ -112,12 +112,12 @@ pub struct Remote {
 }
 
 /// Returns whether the responses show that a cluster accepts writes.
-pub fn can_write<'a>(cluster_id: u64, mut responses: impl Iterator<Item = &'a Remote>) -> bool {
+pub(crate) fn can_write<'a>(cluster_id: u64, mut responses: impl Iterator<Item = &'a Remote>) -> bool {
     responses.any(|remote| remote.cluster_id == cluster_id && remote.report.state == CheckState::Serving && remote.is_led)
 }
 
 /// Returns whether a member of this cluster responds that has a leader, or whose release does not report that.
-pub async fn can_have_leader(transport: &Transport, url: &str) -> bool {
+pub(crate) async fn can_have_leader(transport: &Transport, url: &str) -> bool {
     transport.fetch_members(url, TIMEOUT).await.as_ref().is_ok_and(allows_leader)
 }
 
@@ -126,17 +126,17 @@ fn allows_leader(table: &serde_json::Value) -> bool {
 }
 
 /// Probes a peer URL. Returns `None` if no member of any cluster responds.
-pub async fn peer(transport: &Transport, own_cluster: u64, url: &str) -> Option<Remote> {
+pub(crate) async fn peer(transport: &Transport, own_cluster: u64, url: &str) -> Option<Remote> {
     member(transport, own_cluster, url).await.ok()
 }
 
 /// Probes a peer URL, and identifies any server.
-pub async fn respond(transport: &Transport, own_cluster: u64, url: &str) -> Response {
+pub(crate) async fn respond(transport: &Transport, own_cluster: u64, url: &str) -> Response {
     respond_with_cause(transport, own_cluster, url).await.0
 }
 
 /// Like [`respond`], and also returns the error of a failed connection, for the log.
-pub async fn respond_with_cause(transport: &Transport, own_cluster: u64, url: &str) -> (Response, Option<String>) {
+pub(crate) async fn respond_with_cause(transport: &Transport, own_cluster: u64, url: &str) -> (Response, Option<String>) {
     match member(transport, own_cluster, url).await {
         Ok(remote) => (Response::Member(remote), None),
         Err(FetchError::Unreachable(cause)) => (Response::Silent, Some(cause)),
@@ -192,7 +192,7 @@ fn other_cluster(detail: &str, own_cluster: u64) -> Option<u64> {
 }
 
 /// Returns the ID and the members of the cluster at a client URL, or `None` if that member has no state yet. Requires no quorum.
-pub async fn endpoint(client: &Client, url: &str) -> Result<Option<(u64, Vec<Member>)>, ClientError> {
+pub(crate) async fn endpoint(client: &Client, url: &str) -> Result<Option<(u64, Vec<Member>)>, ClientError> {
     let client = client.with_endpoints([url])?.with_serializable_reads(true).with_timeout(TIMEOUT);
     let cluster = client.members().await?;
     let id = u64::from_str_radix(&cluster.cluster_id, 16).ok().filter(|id| *id != 0);

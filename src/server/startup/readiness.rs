@@ -7,17 +7,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metcd_storage::linux;
+
 use crate::api::Api;
 use crate::config::Config;
 use crate::datadir::copies;
-use crate::storage::linux;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 /// The socket of the service manager, see sd_notify(3).
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// Waits until `/readyz` would succeed for the first time.
-pub async fn report(config: Arc<Config>, api: Api) {
+pub(crate) async fn report(config: Arc<Config>, api: Api) {
     super::etcd_lines::settings(&config);
     let obsolete = match config.as_etcd {
         Some(_) => copies::of_earlier_repairs(&config.node.data_dir),

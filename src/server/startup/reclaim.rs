@@ -3,15 +3,16 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use metcd_core::replica::Fatal;
+use metcd_core::resources::disk::Reclaim;
+use metcd_storage::disk;
+use metcd_storage::store::{MemberStore, SpaceNeed};
+use metcd_storage::wal::WalEngine;
 use tokio::task::spawn_blocking;
 
 use super::free_space::release_reserve;
-use crate::config::{Config, WalEngine};
-use crate::replication::raft_loop::NodeShared;
-use crate::replication::replica::Fatal;
-use crate::resources::disk::Reclaim;
-use crate::storage::disk;
-use crate::storage::store::{MemberStore, SpaceNeed};
+use crate::config::Config;
+use crate::raft_loop::NodeShared;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
@@ -51,7 +52,7 @@ pub(super) async fn watch(config: Arc<Config>, store: Arc<dyn MemberStore>, shar
         schedule.note_attempt(result.is_err().then(free_bytes));
         match result {
             Ok(()) => {}
-            Err(error) if error.is_disk_full() => {
+            Err(error) if metcd_storage::store::is_disk_full(&error) => {
                 tracing::info!(%error, "the store cannot return the space of its deleted keys yet");
                 release_reserve(data_dir).await;
             }

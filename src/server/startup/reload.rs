@@ -20,12 +20,12 @@ pub fn request() {
 pub(super) struct Schedule(watch::Receiver<()>);
 
 impl Schedule {
-    pub fn new() -> Schedule {
+    pub(crate) fn new() -> Schedule {
         Schedule(REQUESTS.subscribe())
     }
 
     /// Waits for the next request or the end of the interval.
-    pub async fn due(&mut self) {
+    pub(crate) async fn due(&mut self) {
         let _ = tokio::time::timeout(INTERVAL, self.0.changed()).await;
     }
 }

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use metcd_core::replica::reconcile::sound_successor;
+use metcd_core::replica::{Fatal, LeaderRequest};
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, timeout};
 
@@ -17,10 +19,8 @@ use super::failed;
 use super::peer_thread::PeerThread;
 use super::peers::fetch_table;
 use crate::api::node::Node;
-use crate::replication::raft_loop::{self, Event, NodeShared};
-use crate::replication::replica::reconcile::sound_successor;
-use crate::replication::replica::{Fatal, LeaderRequest};
-use crate::replication::transport::Transport;
+use crate::raft_loop::{self, Event, NodeShared};
+use crate::transport::Transport;
 
 /// Time limit of the leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);

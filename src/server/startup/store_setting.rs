@@ -2,17 +2,19 @@
 
 use std::io;
 
+use metcd_storage::disk;
+use metcd_storage::snapshot::Check;
+use metcd_storage::store::StoreBackend;
+
 use super::{ServerError, memory};
-use crate::config::{Config, Loaded, StoreBackend};
+use crate::config::{Config, Loaded};
 use crate::datadir::{self, DataDir, Identity};
 use crate::recovery::store_change;
-use crate::snapshot::Check;
-use crate::storage::disk;
 
 const KEY: &str = "store.backend";
 
 /// Without a setting, selects the store that the data directory has. Returns a line for the log if that is not the default.
-pub(crate) fn keep_stored_backend(loaded: &mut Loaded) -> Option<String> {
+pub fn keep_stored_backend(loaded: &mut Loaded) -> Option<String> {
     if loaded.is_given(KEY) || loaded.config.node.witness {
         return None;
     }
@@ -30,7 +32,7 @@ pub(crate) fn keep_stored_backend(loaded: &mut Loaded) -> Option<String> {
 
 /// Whether a start can change the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StoreSetting {
+pub enum StoreSetting {
     /// The configuration of another program does not show whether its value was chosen, so a directory with another store is an error.
     Default,
     /// The value was chosen, or comes from [`keep_stored_backend`].

@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::AUDIT_TARGET;
+
 /// The budgets apply to this time from the first rejection.
 const WINDOW: Duration = Duration::from_secs(60);
 const LINES_PER_SOURCE: u64 = 60;
 /// Applies separately to requests with and without a user. Also bounds the number of tracked sources.
 const LINES_IN_TOTAL: u64 = 300;
-
-/// Target of audit events: rejected requests, administrative requests, and changes of users, roles and tokens.
-pub const AUDIT_TARGET: &str = "metcd::audit";
 
 /// Global, like the subscriber that it protects. `None` between windows.
 static CURRENT: Mutex<Option<Window>> = Mutex::new(None);
@@ -60,7 +59,7 @@ impl Window {
 
 /// Counts a rejected request and returns whether to write its audit line. `user` must be an existing user, because a client can invent
 /// any number of names. Must be called within a Tokio runtime.
-pub fn admit_rejection(address: Option<IpAddr>, user: Option<&str>) -> bool {
+pub(crate) fn admit_rejection(address: Option<IpAddr>, user: Option<&str>) -> bool {
     let source = (address, user.map(str::to_owned));
     let mut current = CURRENT.lock();
     let is_first = current.is_none();

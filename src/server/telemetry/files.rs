@@ -30,7 +30,7 @@ pub fn reopen_files() {
 
 /// The settings for rotated files.
 #[derive(Clone, Copy)]
-pub struct Policy {
+pub(crate) struct Policy {
     rotation: LogRotation,
     keep_files: usize,
     keep_age: Option<Duration>,
@@ -49,7 +49,7 @@ impl From<&LogConfig> for Policy {
 }
 
 /// A log file and its rotation state.
-pub struct RotatingFile {
+pub(crate) struct RotatingFile {
     directory: PathBuf,
     /// The parts of the file name before and after the time of a rotation.
     stem: String,
@@ -71,7 +71,7 @@ pub struct RotatingFile {
 
 impl RotatingFile {
     /// Opens the file for appending. Creates its directory if necessary.
-    pub fn open(path: PathBuf, policy: Policy) -> io::Result<Self> {
+    pub(crate) fn open(path: PathBuf, policy: Policy) -> io::Result<Self> {
         Self::open_with_clock(path, policy, SystemTime::now)
     }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use metcd_client::text::escape::{visible, visible_json};
 use parking_lot::RwLock;
 use serde_json::{Value, json};
 use tracing::{Event, Level, Subscriber};
@@ -10,21 +11,18 @@ use tracing_subscriber::fmt::FmtContext;
 use tracing_subscriber::fmt::format::{Format, FormatEvent, FormatFields, Full, Json, JsonFields, Writer};
 use tracing_subscriber::registry::LookupSpan;
 
-use crate::config::log_targets::released_name;
-use crate::text::escape::{visible, visible_json};
-
 /// The member name. A joining member sets it after it receives its ID.
-pub type NodeName = Arc<RwLock<String>>;
+pub(crate) type NodeName = Arc<RwLock<String>>;
 
 /// Adds the member name to a format of `tracing_subscriber`.
-pub struct NodeLines<F> {
+pub(crate) struct NodeLines<F> {
     /// The member name.
     pub node: NodeName,
     /// Formats the rest of the line.
     pub rest: Format<F>,
 }
 
-/// `node1 2026-11-21T00:15:00.123456Z  INFO metcd::server: message field=value`
+/// `node1 2026-11-21T00:15:00.123456Z  INFO metcd_server::startup: message field=value`
 impl<S, N> FormatEvent<S, N> for NodeLines<Full>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
@@ -33,7 +31,6 @@ where
     fn format_event(&self, ctx: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut line = format!("{} ", self.node.read());
         self.rest.format_event(ctx, Writer::new(&mut line), event)?;
-        rename_target(&mut line, event, " ", ": ");
         writeln!(writer, "{}", visible(line.strip_suffix('\n').unwrap_or(&line).as_bytes(), false))
     }
 }
@@ -46,7 +43,6 @@ where
     fn format_event(&self, ctx: &FmtContext<'_, S, JsonFields>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut line = String::new();
         self.rest.format_event(ctx, Writer::new(&mut line), event)?;
-        rename_target(&mut line, event, "\"target\":\"", "\"");
         let rest = line.strip_prefix('{').ok_or(fmt::Error)?;
         let node = serde_json::to_string(self.node.read().as_str()).map_err(|_| fmt::Error)?;
         write!(writer, "{{\"node\":{},{}", visible_json(&node), visible_json(rest))
@@ -54,7 +50,7 @@ where
 }
 
 /// `{"level":"info","ts":…,"caller":"server/mod.rs:1","msg":…,"node":"node1",…}`, as etcd's logger zap writes it.
-pub struct ZapLines {
+pub(crate) struct ZapLines {
     /// The member name.
     pub node: NodeName,
     /// Provides the time and the fields.
@@ -80,7 +76,7 @@ where
             // Access and audit events have no message.
             "msg": source["fields"]["message"].as_str().unwrap_or(meta.target()),
             "node": *self.node.read(),
-            "target": released_name(meta.target()).as_deref().unwrap_or(meta.target()),
+            "target": meta.target(),
         });
         let fields = ["fields", "span"].into_iter().filter_map(|part| source[part].as_object()).flatten();
         for (name, value) in fields.filter(|(name, _)| *name != "message") {
@@ -92,13 +88,5 @@ where
             line[name] = value.clone();
         }
         writeln!(writer, "{}", visible_json(&line.to_string()))
-    }
-}
-
-/// Shows the released name of the target, which stands between `before` and `after` in the line.
-fn rename_target(line: &mut String, event: &Event<'_>, before: &str, after: &str) {
-    let module = event.metadata().target();
-    if let Some(name) = released_name(module) {
-        *line = line.replacen(&format!("{before}{module}{after}"), &format!("{before}{name}{after}"), 1);
     }
 }

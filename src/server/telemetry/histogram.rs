@@ -30,7 +30,7 @@ pub struct HistogramView {
 impl HistogramView {
     /// Adds the observations of another histogram.
     #[must_use]
-    pub fn plus(mut self, other: &HistogramView) -> HistogramView {
+    pub(crate) fn plus(mut self, other: &HistogramView) -> HistogramView {
         for ((_, count), (_, more)) in self.buckets.iter_mut().zip(&other.buckets) {
             *count += more;
         }

@@ -11,7 +11,6 @@ mod audit;
 mod files;
 mod format;
 mod histogram;
-mod progress;
 mod torn_tail;
 
 use std::collections::BTreeSet;
@@ -27,15 +26,15 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
 use crate::config::{LogConfig, LogFormat, parse_filter};
-pub use audit::{AUDIT_TARGET, admit_rejection};
+pub(crate) use audit::admit_rejection;
 use files::RotatingFile;
 pub use files::reopen_files;
 use format::{NodeLines, NodeName, ZapLines};
-pub use histogram::{Histogram, HistogramView};
-pub use progress::{Progress, print_progress_with};
+pub(crate) use histogram::{Histogram, HistogramView};
+pub(crate) use metcd_core::state::auth::AUDIT_TARGET;
 
 /// Target of access log events.
-pub const ACCESS_TARGET: &str = "access";
+pub(crate) const ACCESS_TARGET: &str = "access";
 
 /// The entry of `log.outputs` for standard error.
 const STDERR: &str = "stderr";
@@ -45,7 +44,6 @@ const QUEUED_LINES: usize = 16_384;
 
 /// An error during the initialization of logging.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum TelemetryError {
     /// The log directory or a log file cannot be opened.
     #[error("log.directory {directory}: {source}: create it, or make it writable for this user")]
@@ -88,7 +86,7 @@ impl LogHandle {
     ///
     /// # Errors
     /// See [`parse_filter`]. The old filter stays active.
-    pub fn set_filter(&self, text: &str) -> Result<(), String> {
+    pub(crate) fn set_filter(&self, text: &str) -> Result<(), String> {
         let filter = parse_filter(text)?;
         let mut current = self.inner.filter_text.lock();
         self.inner.filter.reload(filter).map_err(|e| e.to_string())?;
@@ -97,12 +95,12 @@ impl LogHandle {
     }
 
     /// Sets the member name for subsequent lines. Used when a joining member receives its ID.
-    pub fn set_node(&self, name: &str) {
+    pub(crate) fn set_node(&self, name: &str) {
         name.clone_into(&mut self.inner.node.write());
     }
 
     /// Returns the number of lines dropped because the log disk or pipe was too slow.
-    pub fn dropped_lines(&self) -> usize {
+    pub(crate) fn dropped_lines(&self) -> usize {
         self.inner.dropped.iter().map(ErrorCounter::dropped_lines).sum()
     }
 
@@ -318,7 +316,7 @@ mod tests {
         for format in [LogFormat::Text, LogFormat::Json] {
             let (log, _) = logged(format, |_| tracing::info!(name = %HOSTILE, "{HOSTILE}"));
             assert!(
-                log.contains("forged") && !log.trim_end().contains(crate::text::escape::is_unsafe),
+                log.contains("forged") && !log.trim_end().contains(metcd_client::text::escape::is_unsafe),
                 "{log:?}"
             );
             if format == LogFormat::Json {
@@ -368,26 +366,25 @@ mod tests {
     }
 
     #[test]
-    fn a_moved_module_has_two_names_in_filters_and_its_released_name_in_lines() {
-        const MODULE: &str = "metcd::replication::transport::duplex::sender";
-        for format in [LogFormat::Text, LogFormat::Json, LogFormat::Zap] {
-            for (filter, is_logged) in [
-                ("metcd::replication=debug", true),
-                ("metcd::transport=debug", true),
-                ("metcd::transport::stream=debug,metcd::transport=off", true),
-                ("metcd=off,metcd::replication=debug", true),
-                ("metcd::replication=debug,metcd::transport=off", false),
-                ("metcd::transport::inbound=debug", false),
-                ("metcd::replica=debug", false),
-                ("debug,metcd::replica=off", true),
-            ] {
-                let (log, _) = logged(format, |handle| {
-                    handle.set_filter(filter).unwrap();
-                    tracing::debug!(target: MODULE, "sent");
-                });
-                assert_eq!(log.contains("metcd::transport::stream"), is_logged, "{filter}: {log}");
-                assert!(!log.contains(MODULE), "{log}");
-            }
+    fn filters_of_the_manual_select_their_modules() {
+        for (filter, expected) in [
+            ("info,metcd::transport=debug", [true, false, false]),
+            ("info,metcd::consensus=debug", [false, true, false]),
+            ("debug,metcd::transport::stream=off", [false, true, true]),
+            ("metcd_core=debug", [false, true, true]),
+            ("off,metcd=debug", [true, true, true]),
+        ] {
+            let (log, _) = logged(LogFormat::Text, |handle| {
+                handle.set_filter(filter).unwrap();
+                tracing::debug!(target: "metcd_server::transport::stream", "sent");
+                tracing::debug!(target: "metcd_core::consensus::batching", "packed");
+                tracing::debug!(target: "metcd_core::replica", "admitted");
+            });
+            assert_eq!(
+                ["sent", "packed", "admitted"].map(|text| log.contains(text)),
+                expected,
+                "{filter}: {log}"
+            );
         }
     }
 }

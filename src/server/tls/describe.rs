@@ -42,7 +42,7 @@ pub fn describe_pem(pem: &[u8]) -> Vec<Description> {
 }
 
 /// Describes the certificates of a CA file, whose order and names do not matter.
-pub fn describe_ca_pem(pem: &[u8]) -> Vec<Description> {
+pub(crate) fn describe_ca_pem(pem: &[u8]) -> Vec<Description> {
     let all = leading_certificates(pem);
     let describe = |certificate: X509Certificate<'_>| {
         let mut description = describe_one(&certificate);
@@ -107,7 +107,7 @@ fn as_flaw(feature: Feature) -> String {
 }
 
 /// Like [`describe_pem`], but also checks that the first certificate is valid for a server at `host`.
-pub fn describe_server_pem(pem: &[u8], host: &str) -> Vec<Description> {
+pub(crate) fn describe_server_pem(pem: &[u8], host: &str) -> Vec<Description> {
     let chain = leading_certificates(pem);
     let mut all = describe(&chain);
     let (Some(certificate), Some(server)) = (chain.first(), all.first_mut()) else {

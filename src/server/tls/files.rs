@@ -96,7 +96,7 @@ pub struct Usable {
 impl CertFiles {
     /// Whether the key file is world-readable.
     #[must_use]
-    pub fn is_key_public(&self) -> bool {
+    pub(crate) fn is_key_public(&self) -> bool {
         let mode = std::fs::metadata(&self.key).map_or(0, |metadata| metadata.permissions().mode());
         mode & 0o004 != 0
     }

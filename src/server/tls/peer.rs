@@ -147,7 +147,7 @@ impl PeerKeys {
     ///
     /// # Errors
     /// See [`load`](Self::load). The previous keys remain in use.
-    pub fn refresh(&self) -> Result<bool, PeerKeyError> {
+    pub(crate) fn refresh(&self) -> Result<bool, PeerKeyError> {
         let contents = self.files.read()?;
         if *self.contents.lock() == contents {
             return Ok(false);
@@ -165,7 +165,7 @@ impl PeerKeys {
     }
 
     /// Returns the expiry time of this member's certificate as a Unix timestamp, or `None` without certificate files.
-    pub fn expires(&self) -> Option<i64> {
+    pub(crate) fn expires(&self) -> Option<i64> {
         self.keys.read().expires
     }
 
@@ -256,7 +256,7 @@ fn has_both_usages(certificate: &CertificateDer<'_>) -> bool {
 }
 
 fn read(path: &Path) -> Result<String, PeerKeyError> {
-    crate::text::read_file(path).map_err(|error| PeerKeyError::Read {
+    metcd_client::text::read_file(path).map_err(|error| PeerKeyError::Read {
         path: path.to_owned(),
         error,
     })

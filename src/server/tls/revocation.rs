@@ -146,7 +146,7 @@ pub(crate) fn unchecked_issuers(ca: &[u8], lists: &[u8]) -> Vec<String> {
 }
 
 /// Returns the issuers of the lists whose next update is overdue.
-pub fn expired_lists(file: &[u8]) -> Vec<String> {
+pub(crate) fn expired_lists(file: &[u8]) -> Vec<String> {
     let expired = |list: &CertificateRevocationListDer<'_>| {
         let (_, list) = parse_x509_crl(list).ok()?;
         (seconds_until(list.next_update()?.timestamp()) < 0).then(|| list.issuer().to_string())

@@ -52,7 +52,7 @@ impl PeerSecret {
     /// # Errors
     /// Fails if the file has no secret, or has a line that is neither a secret nor a comment.
     pub fn read_all(text: &str) -> Result<Vec<PeerSecret>, SecretError> {
-        let lines = text.lines().map(crate::text::trim).enumerate();
+        let lines = text.lines().map(metcd_client::text::trim).enumerate();
         let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
         let secrets: Vec<PeerSecret> = lines
             .map(|(number, line)| line.parse().map_err(|()| SecretError::Line(number + 1)))

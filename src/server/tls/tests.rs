@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use metcd_client::Trust;
 use tokio::io::duplex;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
@@ -9,7 +10,7 @@ use tokio_rustls::rustls::{self, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::trust::verdict;
-use super::{Authority, Issued, Trust, TrustError, provider};
+use super::{Authority, Issued, TrustError, provider};
 
 /// Runs a handshake for host `name` and returns the client's verification result.
 async fn judge(trust: &Trust, server: &Issued, name: &'static str) -> Result<(), TrustError> {

@@ -8,6 +8,6 @@ pub fn now() -> OffsetDateTime {
 }
 
 /// Returns the seconds until a Unix timestamp. Negative for a time in the past.
-pub fn seconds_until(moment: i64) -> i64 {
+pub(crate) fn seconds_until(moment: i64) -> i64 {
     moment.saturating_sub(now().unix_timestamp())
 }

@@ -167,13 +167,13 @@ impl ClientCertificate {
     }
 
     /// Returns whether the holder can act as the peer at `host`. The peer secret is valid for all hosts.
-    pub fn identifies_peer(&self, host: &str) -> bool {
+    pub(crate) fn identifies_peer(&self, host: &str) -> bool {
         self.common_name.as_deref() == Some(super::trust::PEER_NAME) || chain::has_host(&self.leaf, host)
     }
 
     /// Returns whether a holder that connects from `address` can act as any peer. As in etcd, a separate client certificate needs either
     /// that address or no names at all.
-    pub fn identifies_any_peer(&self, address: IpAddr) -> bool {
+    pub(crate) fn identifies_any_peer(&self, address: IpAddr) -> bool {
         let has_no_names = || parse(&self.leaf).is_ok_and(|parsed| super::describe::names(&parsed).is_empty());
         self.can_be_separate && (has_no_names() || chain::has_host(&self.leaf, &address.to_canonical().to_string()))
     }

@@ -2,11 +2,11 @@
 //!
 //! An address change therefore needs no quorum.
 
+use metcd_core::sender::Turn;
 use parking_lot::Mutex;
 use reqwest::Url;
 
 use super::error::url_of;
-use super::sender::Turn;
 
 /// Error codes that indicate a different server at the peer's address.
 pub(super) const WRONG_SERVER_CODES: [&str; 2] = ["wrong_receiver", "cluster_mismatch"];

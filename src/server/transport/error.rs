@@ -33,7 +33,7 @@ pub(super) fn url_of(base: &str, path: &str) -> Result<Url, FetchError> {
 }
 
 /// Formats an error with its causes. The message of reqwest is only "error sending request".
-pub fn with_sources(error: &dyn StdError) -> String {
+pub(crate) fn with_sources(error: &dyn StdError) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(source) = next {

@@ -13,10 +13,10 @@ use super::inbound::{PeerResponse, Problem, certificate_with_names, is_valid_for
 use super::wire::{Addressing, FIRST_START_PATH};
 
 /// Error code of a member that belongs to no cluster yet. All releases treat its status, 503, like an unreachable peer.
-pub const NO_CLUSTER: &str = "no_cluster";
+pub(crate) const NO_CLUSTER: &str = "no_cluster";
 
 /// Interface from the listener to the first start.
-pub trait FirstStartService: Send + Sync + 'static {
+pub(crate) trait FirstStartService: Send + Sync + 'static {
     /// Notes a request for member `to`. A probe has the receiver 0.
     fn request(&self, sender: &SenderIdentity<'_>, to: u64);
     /// Returns the response to `GET /raft/first-start`.
@@ -25,7 +25,7 @@ pub trait FirstStartService: Send + Sync + 'static {
 
 /// A service for [`crate::listener`]. Cheap to clone.
 #[derive(Clone)]
-pub struct FirstStartServer(pub Arc<dyn FirstStartService>);
+pub(crate) struct FirstStartServer(pub Arc<dyn FirstStartService>);
 
 impl FirstStartServer {
     fn answer(&self, head: &Parts) -> Result<PeerResponse, Problem> {

@@ -1,15 +1,15 @@
-//! Fuzzing entry points, see [`crate::testing::fuzzing`].
+//! Fuzzing entry points, see [`crate::fuzzing`].
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
 use bytes::Bytes;
 use http::HeaderMap;
+use metcd_core::consensus::fuzzing::{OWN, PEERS};
 use raft::eraftpb::Message;
 
 use super::duplex::{Frame, Frames};
 use super::wire::{self, Addressing};
 use super::{checksum, validate};
-use crate::replication::consensus::fuzzing::{OWN, PEERS};
 
 /// Returns the messages of a body that pass validation, after rewriting their sender and receiver to valid IDs.
 pub(crate) fn received(body: &[u8]) -> Vec<Message> {

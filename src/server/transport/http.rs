@@ -6,16 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use metcd_core::sender::{IDLE_TIMEOUT, TransportLimits};
 use parking_lot::{Mutex, RwLock};
 use reqwest::{Method, Request, RequestBuilder, Response, Url};
 use tokio::time::sleep;
 
+use super::checksum;
 use super::resolve::{self, Resolver};
-use super::{TransportLimits, checksum};
 use crate::tls::{Counted, Gauge, PeerKeys, Security, TrustError, no_server_config, verdict_of};
 
-/// Timeout for idle connections. It is shorter than the listener's idle timeout, so that the client closes first.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time after which TLS is retried with a peer that responded in plaintext.
 const PLAIN_FOR: Duration = Duration::from_secs(10);
 

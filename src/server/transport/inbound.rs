@@ -19,25 +19,20 @@ use axum::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
+use metcd_core::sender::{StreamKind, TransportLimits};
 use reqwest::Url;
 use serde_json::json;
 
-use super::{
-    Busy, Identity, OUTDATED, PeerRejection, PeerService, SenderIdentity, Transport, TransportLimits,
-    addresses::SUCCESSION,
-    checksum::{self, Corrupted, OLD_RELEASE, UPGRADE_STEP},
-    duplex::{self, Frame, FrameError},
-    ride,
-    sender::StreamKind,
-    snapshot_in::{ReceiveError, Receiver},
-    stream::RejectionLog,
-    validate,
-    wire::{self, Addressing},
-};
+use super::addresses::SUCCESSION;
+use super::checksum::{self, Corrupted, OLD_RELEASE, UPGRADE_STEP};
+use super::duplex::{self, Frame, FrameError};
+use super::snapshot_in::{ReceiveError, Receiver};
+use super::stream::RejectionLog;
+use super::wire::{self, Addressing};
+use super::{Busy, Identity, OUTDATED, PeerRejection, PeerService, SenderIdentity, Transport, ride, validate};
 use crate::config::advice::MEMBER_UPDATE;
 use crate::listener::{ReadBodyError, Remote, read_body};
-use crate::replication::replica::LeaderRequest;
-use crate::replication::replica::{LeaderError, LeaderReply};
 use crate::tls::ClientCertificate;
 
 /// Maximum body size of `POST /raft/call`.
@@ -167,7 +162,7 @@ impl From<ReceiveError> for Problem {
             ReceiveError::Malformed(_) | ReceiveError::Invalid(_) | ReceiveError::Broken(_) => (StatusCode::BAD_REQUEST, "invalid_request"),
             ReceiveError::Corrupt(_) => (StatusCode::UNPROCESSABLE_ENTITY, "corrupt_snapshot"),
             ReceiveError::Stalled(_) => (StatusCode::REQUEST_TIMEOUT, "request_timeout"),
-            ReceiveError::Io(err) if crate::storage::disk::is_full(err) => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
+            ReceiveError::Io(err) if metcd_storage::disk::is_full(err) => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
             ReceiveError::Io(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
         };
         Problem::new(status, code, err)

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use axum::http::HeaderMap;
+use metcd_core::sender::{StreamKind, TransportLimits};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -13,9 +14,8 @@ use super::addresses::PeerAddresses;
 use super::http::Client;
 use super::queue::Queue;
 use super::ride::Rides;
-use super::sender::StreamKind;
 use super::wire::{RECEIVER_BOOT, own_headers};
-use super::{Identity, Peer, TransportLimits};
+use super::{Identity, Peer};
 use crate::telemetry::Histogram;
 
 /// Time after which [`Shortest`] starts a new window.

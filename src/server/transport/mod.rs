@@ -25,7 +25,7 @@ mod checksum;
 mod duplex;
 mod error;
 mod first_start;
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod http;
 mod inbound;
 mod link;
@@ -34,8 +34,6 @@ mod queue;
 mod resolve;
 mod response;
 mod ride;
-pub(crate) mod sender;
-pub mod sizes;
 mod snapshot_in;
 mod snapshot_out;
 mod stream;
@@ -51,19 +49,17 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
 use raft::eraftpb::Message;
 
-use crate::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
-
 pub use error::FetchError;
-pub use error::with_sources;
-pub use first_start::{FirstStartServer, FirstStartService, NO_CLUSTER};
+pub(crate) use first_start::{FirstStartServer, FirstStartService, NO_CLUSTER};
 pub use inbound::PeerServer;
-pub use outbound::{PeerMetrics, Transport};
-pub use queue::StreamMetrics;
-pub use wire::WireError;
+pub(crate) use outbound::PeerMetrics;
+pub use outbound::Transport;
+pub(crate) use queue::StreamMetrics;
 
-pub use crate::replication::replica::admission::{MEMBER_REMOVED, Peer, PeerRejection, SenderIdentity};
+pub use metcd_core::replica::admission::{MEMBER_REMOVED, Peer, PeerRejection, SenderIdentity};
 
 /// Identity that this member presents to its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,48 +73,6 @@ pub struct Identity {
     pub boot: u64,
     /// Advertised peer URL. It is sent with every request, so that a peer that does not know this member can fetch its member table.
     pub peer_url: Arc<str>,
-}
-
-/// Size limits and timeouts. The defaults suit an election timeout of one second.
-#[derive(Debug, Clone)]
-pub struct TransportLimits {
-    /// Maximum body size of `POST /raft`. Must be equal on all members, see [`sizes`].
-    pub max_body_bytes: usize,
-    /// Maximum batch size. A batch always carries at least one message.
-    pub batch_bytes: usize,
-    /// Maximum number of queued messages per stream.
-    pub queue_messages: usize,
-    /// Maximum queued bytes per append stream. A control stream gets a sixteenth. One message always fits.
-    pub queue_bytes: usize,
-    /// Bytes in flight at which an append stream waits for a result. A duplex request can always have two batches in flight.
-    pub window_bytes: usize,
-    /// Connect timeout. A slower DNS lookup continues, and the next attempt uses its result (see [`resolve`]).
-    pub connect_timeout: Duration,
-    /// Timeout of a control request. Its messages are useless after about one election timeout.
-    pub control_timeout: Duration,
-    /// Time without progress after which the append stream fails.
-    pub append_timeout: Duration,
-    /// Time without progress after which either side aborts a snapshot transfer.
-    pub snapshot_idle_timeout: Duration,
-    /// Timeout from the last byte of a snapshot until the receiver confirms that it is verified and durable.
-    pub snapshot_finish_timeout: Duration,
-}
-
-impl Default for TransportLimits {
-    fn default() -> Self {
-        TransportLimits {
-            max_body_bytes: sizes::MAX_BODY_BYTES,
-            batch_bytes: 1 << 20,
-            queue_messages: 4096,
-            queue_bytes: 64 << 20,
-            window_bytes: 4 << 20,
-            connect_timeout: Duration::from_millis(500),
-            control_timeout: Duration::from_secs(1),
-            append_timeout: Duration::from_secs(2),
-            snapshot_idle_timeout: Duration::from_secs(30),
-            snapshot_finish_timeout: Duration::from_secs(300),
-        }
-    }
 }
 
 /// Notifications from the transport to the replica. Implementations must only enqueue.

@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use bytes::Bytes;
+use metcd_core::consensus::is_response;
+use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
+use metcd_core::sender::{Pushed, StreamKind, TransportLimits};
 use parking_lot::{Mutex, RwLock};
 use raft::eraftpb::{Message, MessageType};
 use reqwest::{Method, Url};
@@ -23,13 +26,10 @@ use super::link::{Destination, Link};
 use super::queue::{Queue, StreamMetrics};
 use super::resolve::Resolver;
 use super::response::{read_problem, read_verified};
-use super::sender::{Pushed, StreamKind};
 use super::snapshot_out::{self, Report};
 use super::stream::{PeerStream, RejectionLog};
 use super::wire::FIRST_START_PATH;
-use super::{Identity, Peer, PeerEvents, SenderIdentity, SnapshotSource, TransportLimits, wire};
-use crate::replication::consensus::is_response;
-use crate::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
+use super::{Identity, Peer, PeerEvents, SenderIdentity, SnapshotSource, wire};
 use crate::telemetry::HistogramView;
 use crate::tls::Security;
 
@@ -165,7 +165,7 @@ impl Transport {
     }
 
     /// Whether requests with entries or proposals for the peer fail. Probes detect the recovery.
-    pub fn is_append_stream_down(&self, peer: u64) -> bool {
+    pub(crate) fn is_append_stream_down(&self, peer: u64) -> bool {
         self.link(peer).is_some_and(|link| link.append.outbox.lock().is_down())
     }
 
@@ -261,7 +261,7 @@ impl Transport {
         // Wake the streams after all messages are queued, so that they are sent as one batch.
         let mut wake: [Option<&Arc<Queue>>; 8] = [None; 8];
         let mut waiting = 0;
-        for message in messages.into_iter().flat_map(super::sizes::split) {
+        for message in messages.into_iter().flat_map(metcd_core::sender::sizes::split) {
             let (to, kind) = (message.to, message.get_msg_type());
             debug_assert_ne!(kind, MessageType::MsgSnapshot, "snapshots go through send_snapshot");
             let Some(peer) = peers.get(&to) else {
@@ -416,7 +416,7 @@ impl Transport {
     }
 
     /// Fetches the member table of another cluster, to diagnose a `cluster_mismatch`.
-    pub async fn fetch_members_of(&self, cluster_id: u64, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+    pub(crate) async fn fetch_members_of(&self, cluster_id: u64, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
         let sender = Identity {
             cluster_id,
             ..self.0.identity.clone()
@@ -425,12 +425,12 @@ impl Transport {
     }
 
     /// Fetches the report of a member that has rejected a request with [`NO_CLUSTER`](super::NO_CLUSTER).
-    pub async fn fetch_first_start(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+    pub(crate) async fn fetch_first_start(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
         self.fetch(&self.0.identity, 0, url_of(url, FIRST_START_PATH)?, timeout).await
     }
 
     /// Fetches `/version`, which the peer port of etcd serves.
-    pub async fn fetch_version(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+    pub(crate) async fn fetch_version(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
         self.fetch(&self.0.identity, 0, url_of(url, "version")?, timeout).await
     }
 
@@ -498,7 +498,7 @@ impl Transport {
     }
 
     /// Returns the number of inbound and outbound plaintext connections in a cluster that otherwise uses TLS.
-    pub fn plain_connections(&self) -> usize {
+    pub(crate) fn plain_connections(&self) -> usize {
         match &self.0.security {
             Security::ByKeys { plain: Some(plain), .. } => plain.get(),
             Security::ByKeys { plain: None, .. } | Security::None => 0,

@@ -5,13 +5,11 @@ use std::{
     time::Duration,
 };
 
+use metcd_core::sender::{Outbox, Pushed, StreamKind, TransportLimits};
 use parking_lot::Mutex;
 use protobuf::Message as _;
 use raft::eraftpb::Message;
 use tokio::{sync::Notify, time::Instant};
-
-use super::TransportLimits;
-use super::sender::{Outbox, Pushed, StreamKind};
 
 /// Counters of a stream.
 #[derive(Debug, Default)]

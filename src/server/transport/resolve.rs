@@ -112,13 +112,12 @@ impl Resolve for Resolver {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use crate::tls::Security;
+    use crate::transport::http::Client;
+    use metcd_core::sender::TransportLimits;
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
     use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-
-    use super::*;
-    use crate::replication::transport::TransportLimits;
-    use crate::replication::transport::http::Client;
-    use crate::tls::Security;
 
     type LookupResult = io::Result<Vec<SocketAddr>>;
 

@@ -10,11 +10,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use metcd_core::sender::StreamKind;
 use parking_lot::Mutex;
 use raft::eraftpb::{Message, MessageType};
 use tokio::sync::oneshot;
-
-use super::sender::StreamKind;
 
 /// Maximum delay of a response. It covers several syncs of a fast disk.
 const TIMEOUT: Duration = Duration::from_millis(20);

@@ -15,12 +15,11 @@ use axum::body::HttpBody;
 use axum::http::HeaderMap;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
+use metcd_storage::disk::{Headroom, Unflushed, ensure_space, parent_of};
+use metcd_storage::progress::Progress;
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
 use tokio::{fs::File, io::AsyncWriteExt as _, sync::Semaphore, time::timeout};
-
-use crate::storage::disk::{Headroom, Unflushed, ensure_space, parent_of};
-use crate::telemetry::Progress;
 
 use super::{
     PeerService, checksum, validate,
@@ -97,7 +96,7 @@ impl Receiver {
         let estimated_bytes = wire::number(headers, wire::SNAPSHOT_BYTES).unwrap_or(0);
         let written = write_durably(incoming.path(), estimated_bytes, rest, &mut chunks).await;
         if let Err(ReceiveError::Io(error)) = &written
-            && crate::storage::disk::is_full(error)
+            && metcd_storage::disk::is_full(error)
         {
             *self.full.lock() = Some(Instant::now());
             tracing::warn!(%error, "no disk space for the snapshot of the leader: free disk space");

@@ -11,6 +11,7 @@ use std::{
 
 use axum::http::StatusCode;
 use bytes::Bytes;
+use metcd_core::sender::TransportLimits;
 use parking_lot::Mutex;
 use raft::eraftpb::Message;
 use reqwest::{Body, Method};
@@ -24,7 +25,7 @@ use super::http::{self, Client};
 use super::link::Destination;
 use super::response::read_problem;
 use super::wire::{SNAPSHOT_BYTES, WireError, encode_into};
-use super::{PeerEvents, SnapshotSource, TransportLimits, checksum};
+use super::{PeerEvents, SnapshotSource, checksum};
 
 /// Chunks read ahead of the network.
 const READ_AHEAD: usize = 4;

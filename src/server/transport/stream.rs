@@ -13,26 +13,23 @@ use axum::http::{HeaderValue, header::CONTENT_TYPE};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use metcd_core::replica::admission::{LEAVING, UNKNOWN};
+use metcd_core::sender::{Batch, BatchResult, Effect, Event, LinkFacts, Moment, Next, Route, Sender, StreamKind, TransportLimits, Turn};
 use parking_lot::Mutex;
 use reqwest::{Method, Request};
 use tokio::time::sleep_until;
 
-use super::{
-    MEMBER_REMOVED, PeerEvents, TransportLimits,
-    addresses::{SUCCESSION, WRONG_SERVER_CODES},
-    checksum::{OLD_RELEASE, UPGRADE_STEP},
-    duplex::{Duplex, DuplexEvent},
-    http::Client,
-    link::{Destination, Link},
-    queue::Queue,
-    response::{PeerResponse, SendResult, post},
-    ride::probes_reachability,
-    sender::{Batch, BatchResult, Effect, Event, LinkFacts, Moment, Next, Route, Sender, StreamKind, Turn},
-    validate,
-    wire::{self, decode_batch, encode_into},
-};
+use super::addresses::{SUCCESSION, WRONG_SERVER_CODES};
+use super::checksum::{OLD_RELEASE, UPGRADE_STEP};
+use super::duplex::{Duplex, DuplexEvent};
+use super::http::Client;
+use super::link::{Destination, Link};
+use super::queue::Queue;
+use super::response::{PeerResponse, SendResult, post};
+use super::ride::probes_reachability;
+use super::wire::{self, decode_batch, encode_into};
+use super::{MEMBER_REMOVED, PeerEvents, validate};
 use crate::config::advice::ADVERTISE_PEER;
-use crate::replication::replica::admission::{LEAVING, UNKNOWN};
 
 /// Downtime after which a warning is logged. A normal restart takes less time.
 const WARN_AFTER: Duration = Duration::from_secs(5);

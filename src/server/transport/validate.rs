@@ -220,4 +220,37 @@ mod tests {
             assert!(append(wrong).is_err(), "{wrong:?}");
         }
     }
+
+    #[test]
+    fn large_append_is_split_into_valid_appends_with_the_same_entries() {
+        use metcd_core::sender::sizes::{MAX_APPEND_BYTES, split};
+        let message = |kind, eighths: &[usize]| {
+            let entry = |(index, size)| raft::eraftpb::Entry {
+                index,
+                term: index,
+                data: vec![0; size * MAX_APPEND_BYTES / 8].into(),
+                ..Default::default()
+            };
+            let entries = (8..).zip(eighths).map(entry).collect();
+            Message {
+                msg_type: kind,
+                from: 1,
+                to: 2,
+                term: 20,
+                index: 7,
+                log_term: 7,
+                commit: 9,
+                entries,
+                ..Message::default()
+            }
+        };
+        let whole = message(MessageType::MsgAppend, &[9, 0, 4, 4, 1, 20, 1]);
+        let parts: Vec<Message> = split(whole.clone()).collect();
+        let shape: Vec<_> = parts.iter().map(|part| (part.index, part.log_term, part.entries.len())).collect();
+        assert_eq!(shape, [(7, 7, 1), (8, 8, 3), (11, 11, 1), (12, 12, 1), (13, 13, 1)]);
+        assert!(parts.iter().all(|part| part.commit == 9 && check(part, 1, 2).is_ok()));
+        assert!(parts.iter().flat_map(|part| part.entries.iter()).eq(whole.entries.iter()));
+        assert_eq!(split(message(MessageType::MsgAppend, &[4, 4])).count(), 1);
+        assert_eq!(split(message(MessageType::MsgPropose, &[9, 9])).count(), 1);
+    }
 }

@@ -121,7 +121,7 @@ impl Addressing {
 /// An encoding or decoding error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct WireError(pub String);
+pub(crate) struct WireError(pub String);
 
 /// Appends `message` with a length prefix. [`protobuf`] computes the exact size before writing.
 pub(super) fn encode_into(buffer: &mut Vec<u8>, message: &Message) -> Result<(), WireError> {

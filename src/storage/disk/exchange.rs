@@ -12,7 +12,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use super::{parent_of, sync_dir};
-use crate::storage::linux;
+use crate::linux;
 
 /// The types of statfs(2) for ext4, XFS, btrfs and tmpfs. The tests of power failures or full disks run on each of them.
 const TESTED_FILE_SYSTEMS: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0x0102_1994];
@@ -22,11 +22,11 @@ const DECLINED: [Errno; 5] = [Errno::INVAL, Errno::OPNOTSUPP, Errno::XDEV, Errno
 
 /// The proof that a file system has passed the trial.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Exchanger(());
+pub struct Exchanger(());
 
 impl Exchanger {
     /// Runs the trial in the directory `scratch`, which it replaces and deletes. Returns `None` after any failure.
-    pub(crate) fn after_trial(scratch: &Path) -> Option<Exchanger> {
+    pub fn after_trial(scratch: &Path) -> Option<Exchanger> {
         if !TESTED_FILE_SYSTEMS.contains(&linux::file_system_type(parent_of(scratch))?) {
             return None;
         }
@@ -42,7 +42,7 @@ impl Exchanger {
     }
 
     /// Exchanges two names atomically and durably. Returns false if the file system declines that.
-    pub(crate) fn exchange(self, one: &Path, other: &Path) -> io::Result<bool> {
+    pub fn exchange(self, one: &Path, other: &Path) -> io::Result<bool> {
         match renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE) {
             Ok(()) => {}
             Err(error) if DECLINED.contains(&error) => return Ok(false),

@@ -13,10 +13,11 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use super::linux;
-pub(crate) use exchange::Exchanger;
+pub use exchange::Exchanger;
 pub use gradual::{GradualWriter, Unflushed, remove_gradually};
-pub(crate) use moves::{give_to, link_durably, move_durably};
-pub(crate) use space_wait::{Reservation, SpaceWait, is_full, is_space_awaited};
+pub use moves::{give_to, link_durably, move_durably};
+pub(crate) use space_wait::Reservation;
+pub use space_wait::{SpaceWait, is_full, is_space_awaited};
 
 /// Disk space that snapshots leave free for the log.
 const HEADROOM_BYTES: u64 = 8 << 20;
@@ -158,7 +159,7 @@ pub struct Space {
 impl Space {
     /// Returns `limits.min_free_disk`. The default is capped at a fraction of the disk, so that small volumes accept writes.
     pub fn min_free(self, configured: Option<u64>) -> u64 {
-        configured.unwrap_or_else(|| crate::resources::disk::default_min_free(self.total))
+        configured.unwrap_or_else(|| metcd_core::resources::disk::default_min_free(self.total))
     }
 }
 
@@ -191,7 +192,7 @@ pub(crate) fn writable_bytes(file: &File) -> io::Result<u64> {
 }
 
 /// Returns the bytes of all files below a directory, as the file system counts them.
-pub(crate) fn used_bytes(dir: &Path) -> u64 {
+pub fn used_bytes(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     entries
         .flatten()

@@ -10,7 +10,7 @@ use super::{NewFile, create_dir_durably, parent_of, sync_dir};
 /// Moves a file, a link or a directory. It replaces a file, and merges a directory into an existing one.
 ///
 /// If one rename cannot do that, each file is durable at its destination before its source is deleted. A repetition completes the move.
-pub(crate) fn move_durably(from: &Path, to: &Path) -> io::Result<()> {
+pub fn move_durably(from: &Path, to: &Path) -> io::Result<()> {
     let needs_steps = [ErrorKind::CrossesDevices, ErrorKind::DirectoryNotEmpty, ErrorKind::AlreadyExists];
     match fs::rename(from, to) {
         Ok(()) => sync_dir(parent_of(to))?,
@@ -49,7 +49,7 @@ fn move_in_steps(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Creates a symbolic link durably, unless `link` already leads to `target`.
-pub(crate) fn link_durably(target: &Path, link: &Path) -> io::Result<()> {
+pub fn link_durably(target: &Path, link: &Path) -> io::Result<()> {
     if !fs::read_link(link).is_ok_and(|found| found == target) {
         symlink(target, link)?;
     }
@@ -57,7 +57,7 @@ pub(crate) fn link_durably(target: &Path, link: &Path) -> io::Result<()> {
 }
 
 /// If root runs a command for the member of another user, gives the files that root has created below `path` to that user.
-pub(crate) fn give_to(owner: &fs::Metadata, path: &Path) -> io::Result<()> {
+pub fn give_to(owner: &fs::Metadata, path: &Path) -> io::Result<()> {
     if !rustix::process::geteuid().is_root() || owner.uid() == 0 {
         return Ok(());
     }

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::resources::disk::MAX_WAIT;
-use crate::storage::linux;
+use metcd_core::resources::disk::MAX_WAIT;
+
+use crate::linux;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -19,19 +20,19 @@ const INTERVAL: Duration = Duration::from_millis(50);
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 
 /// Returns whether the log or the store waits for disk space.
-pub(crate) fn is_space_awaited() -> bool {
+pub fn is_space_awaited() -> bool {
     WAITING.load(Ordering::Relaxed) > 0
 }
 
 /// Repeats the writes of one engine while the disk is full. It is disabled at first, because a start or a tool should fail at once.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SpaceWait {
+pub struct SpaceWait {
     is_enabled: Arc<AtomicBool>,
 }
 
 impl SpaceWait {
     /// Returns a wait for work that only a serving member does.
-    pub(crate) fn enabled() -> SpaceWait {
+    pub fn enabled() -> SpaceWait {
         SpaceWait {
             is_enabled: Arc::new(AtomicBool::new(true)),
         }
@@ -63,7 +64,7 @@ impl SpaceWait {
         result
     }
 
-    pub(crate) fn retry_io<T>(&self, attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    pub fn retry_io<T>(&self, attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         self.retry(attempt, is_full)
     }
 
@@ -73,7 +74,7 @@ impl SpaceWait {
 }
 
 /// Returns whether a write has lacked disk space. An exceeded quota is a full disk too.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 

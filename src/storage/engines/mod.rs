@@ -2,5 +2,5 @@
 //! states that a kill or power failure can legitimately leave.
 
 #[cfg(feature = "rocksdb")]
-pub mod rocksdb;
-pub mod sled;
+pub(crate) mod rocksdb;
+pub(crate) mod sled;

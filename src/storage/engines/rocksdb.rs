@@ -27,7 +27,7 @@ const TAIL_BYTES: usize = 64 << 10;
 ///
 /// # Errors
 /// Fails if the manifest cannot be read or written. A missing manifest is not an error.
-pub fn cut_torn_manifest(dir: &Path) -> io::Result<()> {
+pub(crate) fn cut_torn_manifest(dir: &Path) -> io::Result<()> {
     let current = match fs::read_to_string(dir.join("CURRENT")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         current => current?,
@@ -136,7 +136,7 @@ mod tests {
 
     fn copy(from: &Path, to: &Path) {
         let _ = fs::remove_dir_all(to);
-        crate::storage::wal::inspect::copy_tree(from, to).unwrap();
+        crate::wal::inspect::copy_tree(from, to).unwrap();
     }
 
     #[test]

@@ -9,7 +9,7 @@ const LOCKED_FOR: Duration = Duration::from_secs(5);
 
 /// Opens the database in `dir` with this configuration.
 #[expect(clippy::disallowed_methods, reason = "bounded wait at startup, on a dedicated thread")]
-pub fn open(config: ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
+pub(crate) fn open(config: ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
     remove_unfinished_snapshots(dir)?;
     let config = config.path(dir);
     let deadline = Instant::now() + LOCKED_FOR;
@@ -25,14 +25,14 @@ pub fn open(config: ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
 
 /// Like [`open`], but recovers only from the data if the page table snapshot is corrupted or ahead of the data. The newest writes can then
 /// be missing, so the caller must verify or repair the content.
-pub fn open_repairable(config: impl Fn() -> ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
+pub(crate) fn open_repairable(config: impl Fn() -> ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
     match open(config(), dir) {
         Err(::sled::Error::Corruption { .. }) if remove_snapshots(dir, "")? > 0 => {
             tracing::warn!(
                 path = %dir.display(),
                 "the page table of sled does not match its data, and is rebuilt"
             );
-            crate::storage::disk::sync_dir(dir)?;
+            crate::disk::sync_dir(dir)?;
             open(config(), dir)
         }
         opened => opened,
@@ -40,7 +40,7 @@ pub fn open_repairable(config: impl Fn() -> ::sled::Config, dir: &Path) -> ::sle
 }
 
 /// Describes a corruption at an optional position.
-pub fn describe_corruption(at: Option<impl std::fmt::Display>) -> String {
+pub(crate) fn describe_corruption(at: Option<impl std::fmt::Display>) -> String {
     match at {
         Some(at) => format!("sled's file fails its checksum at {at}"),
         None => "sled's files are inconsistent".to_owned(),

@@ -1,13 +1,6 @@
 //! etcd's message types, generated from `proto/*.proto` by `proto/generate.rs`.
 
-#![allow(
-    dead_code,
-    clippy::all,
-    clippy::pedantic,
-    clippy::wildcard_enum_match_arm,
-    missing_docs,
-    unreachable_pub
-)]
+#![allow(dead_code, clippy::all, clippy::pedantic, clippy::wildcard_enum_match_arm, unreachable_pub)]
 
 /// Key-value pairs and events.
 pub mod mvccpb {

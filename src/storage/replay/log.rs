@@ -1,10 +1,10 @@
 //! Reconciles the log with the state at startup (rule 7). PURE except for the given log, so that the simulator can use it.
 
+use metcd_core::consensus::LogImage;
+use metcd_core::mutant;
+use metcd_core::state::LogPosition;
+use metcd_core::wal::{LogStart, Recovered, Wal, WalError};
 use raft::eraftpb::{Entry, HardState};
-
-use crate::replication::consensus::LogImage;
-use crate::state::LogPosition;
-use crate::storage::wal::{LogStart, Recovered, Wal, WalError};
 
 /// Size of one read from the log.
 const READ_BYTES: u64 = 8 << 20;
@@ -49,7 +49,7 @@ pub fn reconcile<E: From<WalError>>(
 }
 
 /// Determines the bounds of the log without loading its entries. First step of [`reconcile`].
-pub(super) fn reconcile_bounds(wal: &mut dyn Wal, applied: &LogPosition, snapshot_index: Option<u64>) -> Result<Recovered, WalError> {
+pub fn reconcile_bounds(wal: &mut dyn Wal, applied: &LogPosition, snapshot_index: Option<u64>) -> Result<Recovered, WalError> {
     let Recovered {
         mut hard_state,
         mut start,
@@ -79,7 +79,7 @@ pub(super) fn reconcile_bounds(wal: &mut dyn Wal, applied: &LogPosition, snapsho
 }
 
 /// Returns whether the log has the applied term at the applied index.
-pub(super) fn agrees(wal: &dyn Wal, start: LogStart, last_index: u64, applied: &LogPosition) -> Result<bool, WalError> {
+pub fn agrees(wal: &dyn Wal, start: LogStart, last_index: u64, applied: &LogPosition) -> Result<bool, WalError> {
     let index = applied.index;
     if index == start.index {
         return Ok(applied.term == start.term);
@@ -94,9 +94,9 @@ pub(super) fn agrees(wal: &dyn Wal, start: LogStart, last_index: u64, applied: &
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::consensus::{Consensus, Options, StartError};
-    use crate::storage::wal::WalBatch;
-    use crate::storage::wal::memory::{Disk, open};
+    use crate::wal::memory::{Disk, open};
+    use metcd_core::consensus::{Consensus, Options, StartError};
+    use metcd_core::wal::WalBatch;
 
     fn log(last: u64) -> Disk {
         let disk = Disk::new();

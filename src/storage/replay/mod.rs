@@ -1,11 +1,24 @@
-//! Applies log entries without running Raft.
+//! Brings a state up to its log, without running Raft.
 
+pub mod log;
+
+use metcd_core::state::{ConfDecision, MAX_BATCH_RECORDS, State, StateError, run_length};
 use raft::RawNode;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry};
 use raft::storage::MemStorage;
 
-use super::RecoveryError;
-use crate::state::{ConfDecision, MAX_BATCH_RECORDS, State, run_length};
+pub use log::{agrees, reconcile, reconcile_bounds};
+
+/// The reason why an entry cannot be replayed.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplayError {
+    /// The state machine has failed.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// Raft rejects the configuration change at this index.
+    #[error("the configuration change at index {0} cannot be applied: {1}")]
+    ConfChange(u64, raft::Error),
+}
 
 /// The changes that one step of the garbage collection scans. A transaction costs less if it lies within a step.
 const GARBAGE_STEP: usize = 1024;
@@ -16,17 +29,17 @@ const GARBAGE_STEP: usize = 1024;
 ///
 /// # Errors
 /// The state machine fails.
-pub fn replay(state: &mut State, entries: &[Entry], after: &mut dyn FnMut(&mut State)) -> Result<(), RecoveryError> {
+pub fn replay(state: &mut State, entries: &[Entry], after: &mut dyn FnMut(&mut State)) -> Result<(), ReplayError> {
     replay_within(state, entries, 0, after)
 }
 
 /// Like [`replay`]. With enough disk space above `limits.min_free_disk`, a store on disk keeps its garbage.
-pub(super) fn replay_within(
+pub fn replay_within(
     state: &mut State,
     entries: &[Entry],
     spare_disk_bytes: u64,
     after: &mut dyn FnMut(&mut State),
-) -> Result<(), RecoveryError> {
+) -> Result<(), ReplayError> {
     let mut rest = entries;
     while let Some(first) = rest.first() {
         let run = &rest[..run_length(rest)];
@@ -46,16 +59,11 @@ pub(super) fn replay_within(
     Ok(())
 }
 
-fn reconfigure(state: &mut State, entry: &Entry) -> Result<(), RecoveryError> {
+fn reconfigure(state: &mut State, entry: &Entry) -> Result<(), ReplayError> {
     let current = state.applied().conf_state;
     let conf_state = match state.begin_conf(entry)? {
         ConfDecision::Refuse => current,
-        ConfDecision::Apply(change) => conf_after(current, &change).map_err(|error| {
-            RecoveryError::Refused(format!(
-                "the configuration change at index {} cannot be applied: {error}",
-                entry.index
-            ))
-        })?,
+        ConfDecision::Apply(change) => conf_after(current, &change).map_err(|error| ReplayError::ConfChange(entry.index, error))?,
     };
     state.finish_conf(entry, conf_state)?;
     Ok(())
@@ -74,14 +82,12 @@ fn conf_after(current: ConfState, change: &ConfChangeV2) -> raft::Result<ConfSta
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use prost::Message as _;
-
     use super::*;
-    use crate::config::StoreBackend;
-    use crate::state::command::{Body, Command, Compact, EntryPayload, MemberRecord, Put};
-    use crate::storage::store::{self, KvStore, MemoryStore};
+    use crate::store::{self, StoreBackend};
+    use metcd_core::kv_store::{KvStore, MemoryStore};
+    use metcd_core::state::command::{Body, Command, Compact, EntryPayload, MemberRecord, Put};
+    use prost::Message as _;
+    use std::sync::Arc;
 
     /// Replays one entry for each list of commands. Returns the size of the store after each batch.
     fn sizes_of_replay(lists: impl IntoIterator<Item = Vec<Body>>) -> Vec<u64> {

@@ -12,12 +12,13 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use metcd_core::kv_store::KvStore;
+use metcd_core::state::level;
+
 use super::read::open_for;
 use super::{SnapshotError, files, fill, io_error};
-use crate::state::level;
-use crate::storage::disk::SpaceWait;
-use crate::storage::linux;
-use crate::storage::store::KvStore;
+use crate::disk::SpaceWait;
+use crate::linux;
 
 /// The store and the rest of the file exceed the complete store by one step.
 const STEPS: u64 = 32;
@@ -30,7 +31,7 @@ pub fn consume(path: &Path, store: &dyn KvStore) -> Result<(), SnapshotError> {
 }
 
 /// Like [`consume`], with a wait for the space of each record. The store has its own wait.
-pub(crate) fn consume_with(path: &Path, store: &dyn KvStore, space: &SpaceWait) -> Result<(), SnapshotError> {
+pub fn consume_with(path: &Path, store: &dyn KvStore, space: &SpaceWait) -> Result<(), SnapshotError> {
     let mut reader = open_for(path, "installing the snapshot")?;
     let size = path.metadata().map_err(io_error("reading", path))?.len();
     let (header_bytes, step_bytes) = (reader.meta().bytes, MIN_STEP_BYTES.max(size / STEPS));
@@ -62,7 +63,7 @@ pub(crate) fn consume_with(path: &Path, store: &dyn KvStore, space: &SpaceWait) 
 }
 
 /// Returns whether the next [`consume`] would add records to those of an earlier call.
-pub(crate) fn is_partly_installed(path: &Path) -> Result<bool, SnapshotError> {
+pub fn is_partly_installed(path: &Path) -> Result<bool, SnapshotError> {
     let Some(installed) = files::installed_bytes(path).map_err(io_error("reading", path))? else {
         return Ok(false);
     };

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use crate::state::StateError;
-use crate::storage::store::StoreError;
+use metcd_core::kv_store::StoreError;
+use metcd_core::state::StateError;
 
 /// Error writing, reading or installing a snapshot.
 #[derive(Debug, thiserror::Error)]

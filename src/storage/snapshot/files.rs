@@ -4,9 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::config::{BELOW_MEMBER, SUFFIX_IN_MEMBER};
-use crate::storage::disk::{parent_of, remove_gradually, sync_dir, write_atomically};
+use crate::disk::{parent_of, remove_gradually, sync_dir, write_atomically};
 
+/// The place of metcd's files in a data directory of etcd's command line. The server's `datadir::etcd` has the reasons.
+pub const BELOW_MEMBER: &str = "member/snap/metcd";
+/// The suffix of snapshots there. Cleanup jobs delete `*.snap`, because etcd does not need these files, but a store in memory does.
+pub const SUFFIX_IN_MEMBER: &str = "state";
 const SUFFIX: &str = "snap";
 const INSTALLED: &str = "installed";
 

@@ -1,11 +1,11 @@
 //! Encoding of snapshot frames and records.
 
 use bytes::Bytes;
+use metcd_core::kv_store::{TABLES, Table};
+use metcd_core::state::{Record, SnapshotView};
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::{SnapshotError, corrupt};
-use crate::state::{Record, SnapshotView};
-use crate::storage::store::{TABLES, Table};
 
 /// The first bytes of every snapshot.
 pub const MAGIC: &[u8; 8] = b"metcdsnp";
@@ -25,15 +25,15 @@ pub(super) struct HeaderRecord {
     #[prost(uint32, tag = "1")]
     pub(super) version: u32,
     #[prost(uint64, tag = "2")]
-    pub(super) cluster_id: u64,
+    pub cluster_id: u64,
     #[prost(uint64, tag = "3")]
     pub(super) applied_index: u64,
     #[prost(uint64, tag = "4")]
     pub(super) applied_term: u64,
     #[prost(uint64, tag = "5")]
-    pub(super) revision: u64,
+    pub revision: u64,
     #[prost(uint64, tag = "6")]
-    pub(super) compacted_revision: u64,
+    pub compacted_revision: u64,
     #[prost(uint64, repeated, tag = "7")]
     pub(super) voters: Vec<u64>,
     #[prost(uint64, repeated, tag = "8")]
@@ -54,7 +54,7 @@ pub(super) struct TrailerRecord {
     #[prost(uint64, tag = "1")]
     pub(super) chunks: u64,
     #[prost(uint64, tag = "2")]
-    pub(super) records: u64,
+    pub records: u64,
     #[prost(bytes = "bytes", tag = "3")]
     pub(super) blake3: Bytes,
 }
@@ -64,7 +64,7 @@ pub(super) struct TrailerRecord {
 pub struct SnapshotMeta {
     pub cluster_id: u64,
     /// Index, term and configuration.
-    pub applied: crate::state::LogPosition,
+    pub applied: metcd_core::state::LogPosition,
     /// The current revision.
     pub revision: u64,
     /// The snapshot contains no history below this revision.

@@ -1,18 +1,18 @@
-//! See [`crate::testing::fuzzing`].
+//! See `metcd_server::fuzzing`.
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
 use std::sync::Arc;
 
+use metcd_core::kv_store::MemoryStore;
+use metcd_core::state::State;
 use prost::Message as _;
 
 use super::format::{CHUNK, HEADER, HeaderRecord, MAGIC, TRAILER, TrailerRecord, push_frame, read_record};
 use super::{SnapshotReader, SnapshotWriter, load, verify};
-use crate::state::State;
-use crate::storage::store::MemoryStore;
 
 /// Uses the input as a raw stream, then as the header and records of a stream with valid checksums.
-pub(crate) fn snapshot_stream(data: &[u8]) {
+pub fn snapshot_stream(data: &[u8]) {
     install(data);
     if let Some(stream) = sealed(data) {
         install(&stream);

@@ -20,7 +20,7 @@ mod error;
 pub mod etcd;
 pub mod files;
 mod format;
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod read;
 mod write;
 
@@ -29,22 +29,20 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::thread;
 
-pub use consume::consume;
-pub(crate) use consume::{consume_with, is_partly_installed};
+pub use consume::{consume, consume_with, is_partly_installed};
 pub use error::SnapshotError;
 use error::{corrupt, io_error};
 pub use format::{CHUNK_BYTES, MAGIC, SnapshotMeta};
 pub use read::{SnapshotReader, open_for, open_reader, tally_file, verify, verify_checksums, verify_file};
-pub(crate) use write::write_file_checked;
-pub use write::{RecordSource, SnapshotWriter, set_identity, set_identity_at_level, write_file, write_file_paced, write_file_with};
+pub use write::{RecordSource, SnapshotWriter, set_identity, write_file, write_file_checked, write_file_paced, write_file_with};
 
-use crate::storage::store::{KvStore, WriteBatch};
+use metcd_core::kv_store::{KvStore, WriteBatch};
 
 /// Read-ahead of the reader thread in [`fill`].
 const BATCHES_AHEAD: usize = 2;
 
-/// Verifies the file and durably replaces the contents of the store. Call [`State::open`](crate::state::State::open) or
-/// [`State::reload`](crate::state::State::reload) afterwards.
+/// Verifies the file and durably replaces the contents of the store. Call [`State::open`](metcd_core::state::State::open) or
+/// [`State::reload`](metcd_core::state::State::reload) afterwards.
 ///
 /// A crash leaves the store inconsistent. The caller must first record the pending installation (through the file name) and repeat it after
 /// a crash.
@@ -70,10 +68,10 @@ pub fn fill(path: &Path, store: &dyn KvStore) -> Result<SnapshotMeta, SnapshotEr
 }
 
 /// Called between the steps of a long task, which ends with its first error.
-pub(crate) type Check<'a> = &'a mut dyn FnMut() -> std::io::Result<()>;
+pub type Check<'a> = &'a mut dyn FnMut() -> std::io::Result<()>;
 
 /// Like [`verify_file`], with a check after each chunk.
-pub(crate) fn verify_checked(path: &Path, check: Check<'_>) -> Result<(), SnapshotError> {
+pub fn verify_checked(path: &Path, check: Check<'_>) -> Result<(), SnapshotError> {
     let mut reader = open_for(path, "verifying the snapshot")?;
     while reader.next_chunk(&mut |_, _, _| {})? {
         check().map_err(io_error("verifying", path))?;
@@ -82,7 +80,7 @@ pub(crate) fn verify_checked(path: &Path, check: Check<'_>) -> Result<(), Snapsh
 }
 
 /// Like [`fill`], with a check before each chunk.
-pub(crate) fn fill_checked(path: &Path, store: &dyn KvStore, check: Check<'_>) -> Result<SnapshotMeta, SnapshotError> {
+pub fn fill_checked(path: &Path, store: &dyn KvStore, check: Check<'_>) -> Result<SnapshotMeta, SnapshotError> {
     let mut reader = open_for(path, "loading the snapshot")?;
     store.clear()?;
     let (read, batches) = mpsc::sync_channel(BATCHES_AHEAD);

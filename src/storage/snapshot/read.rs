@@ -5,16 +5,16 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
 
+use metcd_core::kv_store::Table;
+use metcd_core::state::command::FEATURE_LEVEL;
+use metcd_core::state::{ContentTally, Record};
 use prost::Message as _;
 
 use super::format::{
     CHUNK, CHUNK_BYTES, FRAME_HEAD, HEADER, HeaderRecord, MAGIC, MAX_FRAME, SnapshotMeta, TRAILER, TrailerRecord, read_record,
 };
 use super::{SnapshotError, corrupt, io_error};
-use crate::state::command::FEATURE_LEVEL;
-use crate::state::{ContentTally, Record};
-use crate::storage::store::Table;
-use crate::telemetry::Progress;
+use crate::progress::Progress;
 
 /// Callback for the table, key and value of a record.
 type Visit<'a> = dyn FnMut(Table, &[u8], &[u8]) + 'a;

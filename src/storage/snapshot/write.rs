@@ -5,14 +5,14 @@ use std::io::{BufReader, Write as _};
 use std::path::Path;
 
 use bytes::Bytes;
+use metcd_core::state::{Record, SnapshotView, level};
 use prost::Message as _;
 
 use super::format::{
     CHUNK, CHUNK_BYTES, FRAME_HEAD, HEADER, HeaderRecord, MAGIC, SnapshotMeta, TRAILER, TrailerRecord, push_frame, push_record,
 };
 use super::{SnapshotError, SnapshotReader, io_error, open_reader};
-use crate::state::{Record, SnapshotView, level};
-use crate::storage::disk::{GradualWriter, Headroom, NewFile, ensure_space, parent_of};
+use crate::disk::{GradualWriter, Headroom, NewFile, ensure_space, parent_of};
 
 /// Source of snapshot records.
 pub trait RecordSource: Send {
@@ -128,7 +128,7 @@ pub fn write_file_paced(view: SnapshotView, path: &Path, pace: &mut dyn FnMut(u6
 }
 
 /// Like [`write_file_paced`], and ends at the first error of `check`.
-pub(crate) fn write_file_checked(
+pub fn write_file_checked(
     view: SnapshotView,
     path: &Path,
     check: &mut dyn FnMut(u64) -> std::io::Result<()>,
@@ -145,12 +145,8 @@ pub fn write_file_with(view: SnapshotView, more: impl RecordSource + 'static, pa
 
 /// Replaces a snapshot file atomically with a copy that has another cluster ID. The file must be from a restore, without history.
 /// `raise` maps its revision to that of the copy. A file that already has this cluster ID is not changed.
-pub fn set_identity(path: &Path, cluster_id: u64, raise: impl Fn(u64) -> u64) -> Result<(), SnapshotError> {
-    set_identity_at_level(path, cluster_id, level::FIRST, raise)
-}
-
-/// Like [`set_identity`], for initial members that all support `level`.
-pub fn set_identity_at_level(path: &Path, cluster_id: u64, level: u32, raise: impl Fn(u64) -> u64) -> Result<(), SnapshotError> {
+/// All initial members support `level`.
+pub fn set_identity(path: &Path, cluster_id: u64, level: u32, raise: impl Fn(u64) -> u64) -> Result<(), SnapshotError> {
     let reader = open_reader(path)?;
     if reader.meta().cluster_id == cluster_id {
         return Ok(());

@@ -13,9 +13,9 @@ use proptest::{prelude::*, test_runner::TestRunner};
 
 #[cfg(feature = "rocksdb")]
 use super::rocksdb::cache_states::CacheState;
-use super::{KvStore, MAX_KEY_BYTES, Op, Order, StoreError, TABLES, Table, WriteBatch};
-use crate::config::StoreBackend;
-use crate::testing::random::Random;
+use crate::store::StoreBackend;
+use metcd_core::kv_store::{KvStore, MAX_KEY_BYTES, Op, Order, StoreError, TABLES, Table, WriteBatch};
+use metcd_core::testing::random::Random;
 
 type Records = Vec<(Vec<u8>, Vec<u8>)>;
 type Model = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
@@ -572,7 +572,7 @@ fn bounded(engine: Engine, test: &str, body: impl FnOnce()) {
     if matches!(engine, Engine::Backend(StoreBackend::Memory)) {
         return body();
     }
-    crate::testing::child::run(test.trim_start_matches("metcd::"), body);
+    crate::child::run(test.trim_start_matches("metcd_storage::"), body);
 }
 
 macro_rules! engines {

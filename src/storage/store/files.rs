@@ -20,11 +20,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use metcd_core::kv_store::StoreError;
 use parking_lot::Mutex;
 
-use super::StoreError;
-use crate::config::StoreBackend;
-use crate::storage::disk;
+use crate::disk;
+use crate::store::StoreBackend;
 
 const FILE_NAME: &str = "STORE";
 const CLEAN_NAME: &str = "CLEAN";
@@ -233,7 +233,7 @@ pub(super) fn check(dir: &Path, engine: &str) -> Result<(), StoreError> {
 }
 
 /// Returns the engine that owns a directory, if any.
-pub(crate) fn stored_backend(dir: &Path) -> Result<Option<StoreBackend>, StoreError> {
+pub fn stored_backend(dir: &Path) -> Result<Option<StoreBackend>, StoreError> {
     let path = dir.join(FILE_NAME);
     let text = match fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -246,7 +246,7 @@ pub(crate) fn stored_backend(dir: &Path) -> Result<Option<StoreBackend>, StoreEr
 }
 
 /// Returns whether a sled store has failed a read before its clean close.
-pub(crate) fn has_failed_read(dir: &Path) -> bool {
+pub fn has_failed_read(dir: &Path) -> bool {
     // Opening the store reports an unreadable marker.
     let (Ok(Some(marker)), Ok(bytes)) = (read(dir, "sled"), fs::read(dir.join(CLEAN_NAME))) else {
         return false;
@@ -255,12 +255,12 @@ pub(crate) fn has_failed_read(dir: &Path) -> bool {
 }
 
 /// Makes a closed sled store open empty, as after a crash.
-pub(crate) fn discard_at_next_open(dir: &Path) -> Result<(), StoreError> {
+pub fn discard_at_next_open(dir: &Path) -> Result<(), StoreError> {
     StoreDir::open(dir, "sled")?.discard()
 }
 
 /// Moves the closed store in `next` to `dir`, which belongs to another engine until the last rename.
-pub(crate) fn adopt(next: &Path, dir: &Path) -> Result<(), StoreError> {
+pub fn adopt(next: &Path, dir: &Path) -> Result<(), StoreError> {
     let failed = |error| io_error("moving", next, error);
     for entry in fs::read_dir(next)
         .and_then(Iterator::collect::<io::Result<Vec<_>>>)
@@ -277,7 +277,7 @@ pub(crate) fn adopt(next: &Path, dir: &Path) -> Result<(), StoreError> {
 }
 
 /// Removes the files that do not belong to `owner`.
-pub(crate) fn remove_other_engines(dir: &Path, owner: StoreBackend) -> Result<(), StoreError> {
+pub fn remove_other_engines(dir: &Path, owner: StoreBackend) -> Result<(), StoreError> {
     let failed = |error| io_error("removing the other store from", dir, error);
     for entry in fs::read_dir(dir).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();

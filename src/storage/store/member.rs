@@ -1,19 +1,18 @@
-//! What a member needs from its store in addition to [`KvStore`], which is a released interface.
+//! What a member needs from its store in addition to [`KvStore`].
 
-use super::{KvStore, MemoryStore, StoreError};
+use metcd_core::kv_store::{KvStore, MemoryStore, StoreError};
 
 /// The situation of a member that needs disk space.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SpaceNeed {
+pub struct SpaceNeed {
     /// The size of the keys and their history.
-    pub(crate) live_bytes: u64,
+    pub live_bytes: u64,
     /// Whether the log outlasts a disk that is completely full for a moment.
-    #[cfg_attr(not(feature = "rocksdb"), expect(dead_code))]
-    pub(crate) can_log_wait: bool,
+    pub can_log_wait: bool,
 }
 
 /// The store in the data directory of a member.
-pub(crate) trait MemberStore: KvStore {
+pub trait MemberStore: KvStore {
     /// Returns the error if the engine has recovered to an older batch than its durability record.
     fn suspected_loss(&self) -> Option<StoreError> {
         None
@@ -24,7 +23,7 @@ pub(crate) trait MemberStore: KvStore {
         Ok(())
     }
 
-    /// From now on, a write [waits](crate::storage::disk::SpaceWait) if the disk is completely full.
+    /// From now on, a write [waits](crate::disk::SpaceWait) if the disk is completely full.
     fn begin_service(&self) {}
 
     /// Sets the memory for a copy of the key index. Call it again after each change of the member's memory.
@@ -40,7 +39,7 @@ pub(crate) trait MemberStore: KvStore {
 
     /// Returns the disk space of deleted records to the file system. This can take long.
     ///
-    /// After an error that [lacks space](StoreError::is_disk_full), the store works as before. Each other error is fatal.
+    /// After an error that [lacks space](crate::store::is_disk_full), the store works as before. Each other error is fatal.
     fn reclaim_space(&self, _need: SpaceNeed) -> Result<(), StoreError> {
         Ok(())
     }
@@ -48,8 +47,7 @@ pub(crate) trait MemberStore: KvStore {
 
 impl MemberStore for MemoryStore {}
 
-impl StoreError {
-    pub(crate) fn is_disk_full(&self) -> bool {
-        matches!(self, StoreError::Io { source, .. } if crate::storage::disk::is_full(source))
-    }
+/// Whether a lack of disk space is the cause.
+pub fn is_disk_full(error: &StoreError) -> bool {
+    matches!(error, StoreError::Io { source, .. } if crate::disk::is_full(source))
 }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 #[cfg(feature = "rocksdb")]
 use super::rocksdb;
-use super::{KvStore, MemberStore, MemoryStore, StoreError, files, sled};
-use crate::config::StoreBackend;
+use super::{MemberStore, files, sled};
+use crate::store::StoreBackend;
+use metcd_core::kv_store::{KvStore, MemoryStore, StoreError};
 
 /// Opens or creates the store in `dir`. The memory engine writes only a marker file.
 ///
@@ -22,7 +23,7 @@ pub fn open(backend: StoreBackend, dir: &Path) -> Result<Arc<dyn KvStore>, Store
 }
 
 /// Like [`open`], but the caller must check for a [suspected loss](MemberStore::suspected_loss).
-pub(crate) fn open_unchecked(backend: StoreBackend, dir: &Path) -> Result<Arc<dyn MemberStore>, StoreError> {
+pub fn open_unchecked(backend: StoreBackend, dir: &Path) -> Result<Arc<dyn MemberStore>, StoreError> {
     match backend {
         StoreBackend::Memory => {
             files::claim(dir, "memory")?;

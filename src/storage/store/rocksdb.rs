@@ -21,6 +21,7 @@ mod sweeper;
 
 use std::{ops::ControlFlow, path::Path, sync::Arc};
 
+use metcd_core::kv_store::{KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME, FlushOptions, LruCacheOptions,
@@ -32,8 +33,8 @@ use self::space::{Compactions, FILES_THAT_STOP_FLUSHES, FILES_THAT_STOP_WRITES, 
 use self::sweeper::{FEW_TOMBSTONES, Sweeper, passed_tombstones};
 use super::files::{StoreDir, io_error};
 use super::tagged::{lower_bound, set_tagged, tagged, upper_bound};
-use super::{KeyRange, KvStore, MemberStore, Op, Order, SpaceNeed, StoreError, Table, Visitor, WriteBatch, check_keys};
-use crate::storage::disk::SpaceWait;
+use super::{MemberStore, SpaceNeed};
+use crate::disk::SpaceWait;
 
 /// With the [`RangeCache`] of the smallest member, the caches have 64 MiB.
 const BLOCK_CACHE_BYTES: usize = 48 << 20;
@@ -48,7 +49,7 @@ const INDEX_TAG: u8 = Table::Index as u8;
 const BATCH_KEY: &[u8] = &[0];
 
 /// The RocksDB [`KvStore`].
-pub struct RocksDbStore {
+pub(crate) struct RocksDbStore {
     files: StoreDir,
     sizes: Sizes,
     /// Held during a sync, a replacement of the database and a change of its options. It precedes the other locks.
@@ -133,8 +134,8 @@ impl RocksDbStore {
     fn replace_database(&self) -> Result<(), StoreError> {
         let mut batches = self.batches.lock();
         let open_next = || open_db(&self.files.prepare_next()?, &options(self.sizes)?);
-        let next = self.space.retry(open_next, StoreError::is_disk_full)?;
-        self.space.retry(|| self.files.switch_to_next(), StoreError::is_disk_full)?;
+        let next = self.space.retry(open_next, crate::store::is_disk_full)?;
+        self.space.retry(|| self.files.switch_to_next(), crate::store::is_disk_full)?;
         // A manual compaction would keep the lock until its end.
         self.db.read().cancel_all_background_work(false);
         let mut db = self.db.write();
@@ -204,7 +205,7 @@ fn flush_memtables(db: &DB) -> Result<(), StoreError> {
 }
 
 fn open_db(dir: &Path, options: &Options) -> Result<DB, StoreError> {
-    crate::storage::engines::rocksdb::cut_torn_manifest(dir).map_err(|error| io_error("repairing", dir, error))?;
+    crate::engines::rocksdb::cut_torn_manifest(dir).map_err(|error| io_error("repairing", dir, error))?;
     // A lookup of several keys needs the handle of the column family.
     DB::open_cf_with_opts(options, dir, [(DEFAULT_COLUMN_FAMILY_NAME, options.clone())]).map_err(failed_to_open)
 }
@@ -269,7 +270,7 @@ fn options(sizes: Sizes) -> Result<Options, StoreError> {
     // One large flush at the end of a table file would delay appends to the log.
     options.set_bytes_per_sync(2 << 20);
     options.set_max_open_files(256);
-    options.set_max_manifest_file_size(crate::storage::engines::rocksdb::MAX_MANIFEST_BYTES);
+    options.set_max_manifest_file_size(crate::engines::rocksdb::MAX_MANIFEST_BYTES);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);
     options.set_paranoid_checks(true);
@@ -405,7 +406,7 @@ impl KvStore for RocksDbStore {
         self.cache.write(&batch.ops, || {
             // After a flush without space, RocksDB rejects each write completely, until it has repeated that flush.
             self.space
-                .retry(|| self.write_numbered(&sorted, stores_number), StoreError::is_disk_full)
+                .retry(|| self.write_numbered(&sorted, stores_number), crate::store::is_disk_full)
         })?;
         if self.cache.wants_index() {
             self.sweeper.wake();
@@ -419,7 +420,7 @@ impl KvStore for RocksDbStore {
             self.wait_for_background_jobs(FILES_THAT_STOP_FLUSHES - 1)?;
             return self.flush_numbered();
         }
-        self.space.retry(|| self.flush_if_it_fits(), StoreError::is_disk_full)
+        self.space.retry(|| self.flush_if_it_fits(), crate::store::is_disk_full)
     }
 
     fn close(&self) -> Result<(), StoreError> {

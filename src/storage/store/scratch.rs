@@ -5,9 +5,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use metcd_core::kv_store::{KeyRange, KvStore, Order, StoreError, Table, Visitor, WriteBatch};
+
 use super::files::remove_tree;
 use super::sled::SledStore;
-use super::{KeyRange, KvStore, Order, StoreError, Table, Visitor, WriteBatch};
 
 /// Page cache size. Smaller than in the server, because tools make a single pass.
 const CACHE_BYTES: u64 = 16 << 20;

@@ -33,6 +33,7 @@ use std::{
     },
 };
 
+use metcd_core::kv_store::{ATOMIC_SCAN_RECORDS, KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 
 use self::entry::{CHUNK_BYTES, seal, unseal};
@@ -40,12 +41,10 @@ use self::escape::{escape, unescape};
 use self::write::Writer;
 use super::files::{CleanClose, StoreDir, io_error, require_space, sync_dir};
 use super::tagged::{lower_bound, tagged, upper_bound};
-use super::{
-    ATOMIC_SCAN_RECORDS, KeyRange, KvStore, MemberStore, Op, Order, SpaceNeed, StoreError, Table, Visitor, WriteBatch, check_keys,
-};
-use crate::storage::disk::{self, SpaceWait};
-use crate::storage::engines;
-use crate::telemetry::Progress;
+use super::{MemberStore, SpaceNeed};
+use crate::disk::{self, SpaceWait};
+use crate::engines;
+use crate::progress::Progress;
 
 /// Default page cache size.
 pub(super) const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
@@ -62,7 +61,7 @@ type Buffer = BTreeMap<Vec<u8>, Option<Arc<[u8]>>>;
 
 /// The sled [`KvStore`].
 #[derive(Debug)]
-pub struct SledStore {
+pub(crate) struct SledStore {
     files: StoreDir,
     cache_bytes: u64,
     /// Replaced when the store is cleared.
@@ -140,7 +139,7 @@ impl SledStore {
             let engine = self.engine.write();
             self.files.switch_to_next().map(|()| engine)
         };
-        let mut engine = next.space.retry(switch, StoreError::is_disk_full)?;
+        let mut engine = next.space.retry(switch, crate::store::is_disk_full)?;
         *engine = next;
         self.has_failed_read.store(false, Ordering::Relaxed);
         self.failed_percent.store(u64::MAX, Ordering::Relaxed);
@@ -432,7 +431,7 @@ impl KvStore for SledStore {
             let next = Engine::open(&dir, self.cache_bytes)?;
             next.sync(&dir).map(|()| next)
         };
-        let engine = self.switch_to(space.retry(open_next, StoreError::is_disk_full)?)?;
+        let engine = self.switch_to(space.retry(open_next, crate::store::is_disk_full)?)?;
         self.buffer.write().clear();
         drop(engine);
         *writer = Writer::new(0);
@@ -473,7 +472,7 @@ impl MemberStore for SledStore {
 
 fn failed(error: sled::Error) -> StoreError {
     match error {
-        sled::Error::Corruption { at, .. } => StoreError::Corrupt(crate::storage::engines::sled::describe_corruption(at)),
+        sled::Error::Corruption { at, .. } => StoreError::Corrupt(crate::engines::sled::describe_corruption(at)),
         sled::Error::Io(source) => StoreError::Io {
             what: "sled".into(),
             source,

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::{Op, Table};
+use metcd_core::kv_store::{Op, Table};
 
 /// The new value of an engine key, or its deletion.
 #[derive(Clone)]

@@ -6,12 +6,10 @@
 
 use std::ops::ControlFlow;
 
+use metcd_core::wal::{LogStart, Recovered, Wal, WalBatch, WalError, WalStats};
 use raft::eraftpb::HardState;
 
-use super::{
-    LogStart, Recovered, Wal, WalBatch, WalError, WalStats,
-    record::{Meta, Remove, Unit, decode_entry, encode_entry},
-};
+use super::record::{Meta, Remove, Unit, decode_entry, encode_entry};
 
 /// Callback for each record and its index. `Break` stops the read.
 pub(crate) type Visit<'a> = dyn FnMut(u64, &[u8]) -> Result<ControlFlow<()>, WalError> + 'a;
@@ -400,14 +398,12 @@ pub(crate) fn lost(what: String) -> WalError {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, sync::Arc};
-
+    use super::*;
+    use crate::wal::record::HEADER_BYTES;
     use bytes::Bytes;
     use parking_lot::Mutex;
     use raft::eraftpb::Entry;
-
-    use super::*;
-    use crate::storage::wal::record::HEADER_BYTES;
+    use std::{collections::BTreeMap, sync::Arc};
 
     const LAST: u64 = 5;
 

@@ -7,21 +7,21 @@ use std::{
 };
 
 use bytes::Bytes;
+use metcd_core::wal::{LogStart, Wal, WalBatch, WalError};
 use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
 
-use super::{
-    LogStart, Wal, WalBatch, WalError,
-    checked::Checked,
-    fence,
-    inspect::copy_tree,
-    memory::{self, Disk},
-    raft_engine::RaftEngineBackend,
-    sled::{Options, SledBackend},
-};
+use super::checked::Checked;
+use super::fence;
+use super::inspect::copy_tree;
+use super::memory::{self, Disk};
+use super::raft_engine::RaftEngineBackend;
+use super::sled::{Options, SledBackend};
 
 mod corruption;
 mod torn;
+
+use metcd_core::testing::random::Random;
 
 use corruption::{
     bit_flip_in_any_file_is_detected_or_harmless, directory_of_another_engine_or_format_is_rejected,
@@ -29,8 +29,6 @@ use corruption::{
     truncated_file_is_detected_or_harmless,
 };
 use torn::torn_last_write_is_atomic_at_every_byte;
-
-use crate::testing::random::Random;
 
 type Opened = Result<Box<dyn Wal>, WalError>;
 
@@ -481,8 +479,8 @@ fn raft_engine_reads_little_more_than_it_returns() {
 
 macro_rules! in_a_child {
     ($test:ident, $body:expr) => {
-        crate::testing::child::run(
-            concat!(module_path!(), "::", stringify!($test)).trim_start_matches("metcd::"),
+        crate::child::run(
+            concat!(module_path!(), "::", stringify!($test)).trim_start_matches("metcd_storage::"),
             || $body,
         )
     };

@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use metcd_core::wal::{WalError, WalStats};
+
 use super::fence::DurabilityRecord;
 use super::files::{Claim, DirBytes};
-use super::{WalError, WalStats};
 
 /// Holds the lock of the directory, so it must be dropped after the engine.
 pub(super) struct EngineFiles {

@@ -23,9 +23,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use metcd_core::wal::WalError;
 use parking_lot::{Condvar, Mutex};
 
-use super::{WalError, error::io_error, files::read_own, record::Meta};
+use super::error::io_error;
+use super::files::read_own;
+use super::record::Meta;
 
 const SLOT_BYTES: usize = 4096;
 const MAGIC: &[u8; 8] = b"mcfence1";
@@ -69,7 +72,7 @@ impl State {
 impl DurabilityRecord {
     /// Creates the file of an empty log. The caller syncs the directory.
     pub(crate) fn create(path: &Path) -> Result<(), WalError> {
-        let empty = Meta::empty(0, super::LogStart::default(), raft::eraftpb::HardState::default());
+        let empty = Meta::empty(0, metcd_core::wal::LogStart::default(), raft::eraftpb::HardState::default());
         let mut content = slot(&empty);
         content.resize(2 * SLOT_BYTES, 0);
         super::files::write_synced(path, &content)
@@ -256,7 +259,7 @@ fn slots(raw: &[u8]) -> impl Iterator<Item = Option<(Meta, u64)>> {
 }
 
 fn slot_meta_bytes() -> usize {
-    Meta::empty(0, super::LogStart::default(), raft::eraftpb::HardState::default())
+    Meta::empty(0, metcd_core::wal::LogStart::default(), raft::eraftpb::HardState::default())
         .encode()
         .len()
 }
@@ -264,7 +267,7 @@ fn slot_meta_bytes() -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::wal::LogStart;
+    use metcd_core::wal::LogStart;
 
     fn meta(seq: u64) -> Meta {
         Meta::empty(seq, LogStart { index: seq, term: 1 }, raft::eraftpb::HardState::default())

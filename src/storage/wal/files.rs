@@ -19,8 +19,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::error::{WalError, io_error};
-use crate::storage::disk::{self, Locked};
+use metcd_core::wal::WalError;
+
+use super::error::io_error;
+use crate::disk::{self, Locked};
 
 /// Version of the log format. Since version 2, sled can store the location of a large record instead of the record.
 fn format_version(engine: &str) -> u32 {

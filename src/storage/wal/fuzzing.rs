@@ -1,11 +1,11 @@
-//! See [`crate::testing::fuzzing`].
+//! See `metcd_server::fuzzing`.
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
 use super::record::{self, Meta, Unit};
 
 /// Decodes the input as an entry record, a meta record and a unit, both unchanged and with a valid checksum.
-pub(crate) fn wal_records(data: &[u8]) {
+pub fn wal_records(data: &[u8]) {
     let Some((index, payload)) = data.split_first_chunk::<8>() else {
         return;
     };

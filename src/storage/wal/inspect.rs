@@ -8,11 +8,15 @@ use std::{
     path::Path,
 };
 
+use metcd_core::wal::{Wal, WalError};
 use tempfile::TempDir;
 
-use super::{Wal, WalError, error::io_error, fence, files::read_format, page_cache::reload_from_disk};
-use crate::config::WalEngine;
-use crate::storage::disk::Locked;
+use super::error::io_error;
+use super::fence;
+use super::files::read_format;
+use super::page_cache::reload_from_disk;
+use crate::disk::Locked;
+use crate::wal::WalEngine;
 
 /// A log opened from a copy.
 pub struct Inspected {

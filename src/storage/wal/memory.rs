@@ -8,14 +8,12 @@
 use std::{collections::BTreeMap, io, ops::ControlFlow, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use metcd_core::wal::{LogStart, Recovered, Wal, WalBatch, WalError, WalStats};
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState};
 
-use super::{
-    LogStart, Recovered, Wal, WalBatch, WalError, WalStats,
-    checked::{Backend, Checked, Visit},
-    record::{Fields, Meta, Remove, Unit},
-};
+use super::checked::{Backend, Checked, Visit};
+use super::record::{Fields, Meta, Remove, Unit};
 
 const FRAME_HEADER_BYTES: usize = 16;
 const MAGIC: u32 = 0x6d63_6d66;

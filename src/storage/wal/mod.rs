@@ -1,15 +1,5 @@
-//! The write-ahead log. Raft entries and hard state are durable before they are acknowledged.
+//! The engines of `Wal`, which states their invariants.
 //!
-//! *Invariants*
-//! - When [`Wal::append`] returns `Ok`, an fdatasync has covered the batch and all earlier batches (rules 2 and 5). The durability record,
-//!   which detects later corruption, follows within 50 ms.
-//! - The entries and hard state of a batch are one atomic unit (rule 6). Appending at index i removes all entries ≥ i in the same unit
-//!   (rule 10).
-//! - Every record is checksummed and verified on every read (rule 8). Corruption causes an error, never a shorter log.
-//! - A failed write or sync poisons the log. The caller exits the process without a retry (rule 5). The next process discards cached pages
-//!   that the disk does not have (`page_cache`).
-//!
-//! Structure:
 //! - [`open()`] selects an engine.
 //! - `checked` implements the hash chain, meta record and verification for all engines.
 //! - `record` defines the encoding.
@@ -25,7 +15,7 @@ mod engine_files;
 mod error;
 mod fence;
 mod files;
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 pub mod inspect;
 pub mod memory;
 mod open;
@@ -36,82 +26,30 @@ mod record;
 mod rocksdb;
 mod sled;
 
-use std::time::Duration;
+use serde::{Deserialize, Serialize};
 
-use raft::eraftpb::{Entry, HardState};
-
-pub use self::error::WalError;
 pub use self::open::{check, open, open_sled_with_journal};
 
-/// Entries and hard state that are made durable by one sync.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct WalBatch {
-    /// Consecutive entries. If the first has index i, every older entry with index ≥ i is removed first.
-    pub entries: Vec<Entry>,
-    /// The newest hard state, if it changed.
-    pub hard_state: Option<HardState>,
+/// Storage engine of the write-ahead log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WalEngine {
+    /// sled, the default.
+    #[serde(rename = "sled")]
+    Sled,
+    /// TiKV's raft-engine.
+    #[serde(rename = "raft-engine")]
+    RaftEngine,
+    /// RocksDB. Requires the `rocksdb` feature.
+    #[serde(rename = "rocksdb")]
+    RocksDb,
 }
 
-/// The position before the first entry, set by a snapshot or log compaction.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct LogStart {
-    /// Index of the last entry that is no longer in the log. The first entry has `index + 1`.
-    pub index: u64,
-    pub term: u64,
-}
+impl WalEngine {
+    /// All names, in the order of the variants.
+    pub const NAMES: &[&'static str] = &["sled", "raft-engine", "rocksdb"];
 
-/// The verified state of a log on open.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct Recovered {
-    /// The durable hard state (default if none was ever written).
-    pub hard_state: HardState,
-    /// The position before the first entry.
-    pub start: LogStart,
-    /// Index of the last entry; equal to `start.index` when the log is empty.
-    pub last_index: u64,
-}
-
-/// Log statistics for `/status` and the metrics.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct WalStats {
-    /// Bytes on disk (or in memory, for the in-memory engine).
-    pub bytes: u64,
-    /// Completed fdatasync or equivalent calls since startup.
-    pub syncs: u64,
-    /// Time that appends and compactions spent in syncs, including synchronous writes.
-    pub sync_time: Duration,
-}
-
-/// A write-ahead log. It is owned by the WAL thread and never used concurrently.
-pub trait Wal: Send {
-    /// Returns the state found on open. Later writes do not update it.
-    fn recovered(&self) -> &Recovered;
-
-    /// Writes the batch and makes it durable. Panics if the entries would leave a gap or are not after the log start.
-    fn append(&mut self, batch: &WalBatch) -> Result<(), WalError>;
-
-    /// Entries `low..high`, at least one, then as many as fit in `max_bytes` (sum of protobuf sizes).
-    /// `Compacted` if `low` is not above the start; entries missing inside the log are `Corrupt`.
-    fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, WalError>;
-
-    /// Durably records the new log start, then removes the entries up to and including `to.index`, incrementally if the engine would
-    /// otherwise stall. A snapshot or the store must already be durable at `to.index` or later (rule 11).
-    fn compact(&mut self, to: LogStart) -> Result<(), WalError>;
-
-    /// Atomically and durably resets the log to `start` and `hard_state` after a snapshot was installed.
-    fn reset(&mut self, start: LogStart, hard_state: &HardState) -> Result<(), WalError>;
-
-    /// Fails if a background write (durability record or sled checkpoint) failed. The next append also reports this, but an idle log must
-    /// be polled (rule 5).
-    fn check_background(&self) -> Result<(), WalError>;
-
-    /// Completes all background writes and reports their errors. No appends may follow. Dropping the log also completes them, but ignores
-    /// errors. Durability does not depend on any writes that the engine libraries perform on drop.
-    fn close(&mut self) -> Result<(), WalError>;
-
-    /// Returns statistics. This is cheap, and file sizes can be up to one second old.
-    fn stats(&self) -> WalStats;
-
-    /// `sled`, `raft-engine`, `rocksdb` or `memory`.
-    fn engine(&self) -> &'static str;
+    /// The name in configuration files, `/status` and data directories.
+    pub fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
 }

@@ -4,8 +4,9 @@ use std::path::Path;
 
 #[cfg(feature = "rocksdb")]
 use super::rocksdb;
-use super::{Wal, WalError, checked, files, raft_engine, sled};
-use crate::config::WalEngine;
+use super::{checked, files, raft_engine, sled};
+use crate::wal::WalEngine;
+use metcd_core::wal::{Wal, WalError};
 
 /// Opens the log in `dir` and verifies every record. Creates the log if the directory is empty or missing.
 ///

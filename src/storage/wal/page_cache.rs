@@ -7,8 +7,10 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use super::error::{WalError, io_error};
-use crate::storage::linux;
+use metcd_core::wal::WalError;
+
+use super::error::io_error;
+use crate::linux;
 
 /// Alignment of the buffers, offsets and lengths of direct I/O.
 pub(super) const BLOCK_BYTES: usize = 4096;

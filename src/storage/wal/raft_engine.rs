@@ -11,15 +11,13 @@
 use std::{ops::ControlFlow, path::Path};
 
 use ::raft_engine::{Command, Config, Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
+use metcd_core::wal::{WalError, WalStats};
 use raft::eraftpb::Entry;
 
-use super::{
-    WalError, WalStats,
-    checked::{Backend, Visit},
-    engine_files::EngineFiles,
-    files::sync_tree,
-    record::{Meta, Remove, Unit},
-};
+use super::checked::{Backend, Visit};
+use super::engine_files::EngineFiles;
+use super::files::sync_tree;
+use super::record::{Meta, Remove, Unit};
 
 /// Holds the key-values; entries are in regions above it.
 const META_REGION: u64 = 1;

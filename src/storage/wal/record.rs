@@ -8,11 +8,10 @@
 //! sequence number that increases with every unit.
 
 use bytes::Bytes;
+use metcd_core::wal::{LogStart, WalError};
 use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
 use xxhash_rust::xxh3::xxh3_64;
-
-use super::{LogStart, WalError};
 
 /// Bytes in front of the protobuf: CRC32C, length of the record, index, term, chain hash of the predecessor.
 pub(crate) const HEADER_BYTES: usize = 32;

@@ -7,16 +7,14 @@
 use std::{ops::ControlFlow, path::Path};
 
 use ::rocksdb::{DB, DBRecoveryMode, Direction, IteratorMode, Options, ReadOptions, WriteBatch, WriteOptions};
+use metcd_core::wal::{WalError, WalStats};
 
-use super::{
-    WalError, WalStats,
-    checked::{Backend, Visit, agree},
-    engine_files::EngineFiles,
-    error::io_error,
-    fence,
-    record::{Meta, Remove, Unit},
-};
-use crate::storage::engines::rocksdb::cut_torn_manifest;
+use super::checked::{Backend, Visit, agree};
+use super::engine_files::EngineFiles;
+use super::error::io_error;
+use super::fence;
+use super::record::{Meta, Remove, Unit};
+use crate::engines::rocksdb::cut_torn_manifest;
 
 const META_KEY: &[u8] = b"m";
 const MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
@@ -74,7 +72,7 @@ fn options(recovery: DBRecoveryMode) -> Options {
     options.set_max_background_jobs(2);
     // One large flush at the end of a table file would delay appends to the log.
     options.set_bytes_per_sync(2 << 20);
-    options.set_max_manifest_file_size(crate::storage::engines::rocksdb::MAX_MANIFEST_BYTES);
+    options.set_max_manifest_file_size(crate::engines::rocksdb::MAX_MANIFEST_BYTES);
     options.set_keep_log_file_num(2);
     options.set_max_open_files(64);
     options

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use metcd::snapshot::etcd::bbolt::{Database, PAGE_BYTES, Writer};
+use metcd_storage::snapshot::etcd::bbolt::{Database, PAGE_BYTES, Writer};
 use serde_json::json;
 
 use super::etcd::{Etcd, has_etcd, ok};

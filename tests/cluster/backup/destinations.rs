@@ -252,7 +252,7 @@ async fn a_comparison_without_history_and_a_time_without_timestamps_are_errors()
     let mut cluster = Cluster::start(setup).await;
     status_where(&cluster, "a verified backup", |status| status["verification"] == "passed").await;
     put(&cluster, "k", "good").await;
-    let now = || metcd::backup::format_time(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
+    let now = || metcd_server::backup::format_time(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
     let moment = now();
     soon("a later millisecond", async || now() != moment).await;
     put(&cluster, "k", "bad").await;

@@ -1,6 +1,5 @@
 //! The code that the suites in `tests/` share: server processes, clusters, ports, waits with a deadline, and the oracles.
 
-#![allow(missing_docs, reason = "the crate is not published")]
 #![allow(clippy::print_stderr, reason = "prints member logs when a test fails")]
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
 

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use metcd::recovery::{RecoveryError, reconcile};
-use metcd::replication::consensus::proposals::Proposal;
-use metcd::replication::consensus::{self, Consensus, Role};
-use metcd::replication::replica::applier::Applier;
-use metcd::replication::replica::{
+use metcd_core::consensus::proposals::Proposal;
+use metcd_core::consensus::{self, Consensus, Role};
+use metcd_core::kv_store::{KvStore as _, MemoryStore};
+use metcd_core::replica::applier::Applier;
+use metcd_core::replica::{
     ApplyJob, Checkpoint, CheckpointJob, Event, Job, LeaderError, LeaderReply, LeaderRequest, LogJob, Observed, Options, Replica,
 };
-use metcd::state::command::{Command, FEATURE_LEVEL, MemberRecord};
-use metcd::state::outcome::CommandResult;
-use metcd::state::{State, StateReader};
-use metcd::storage::store::{KvStore as _, MemoryStore};
-use metcd::storage::wal::memory::{self, Disk, MemoryWal};
-use metcd::storage::wal::{Wal as _, WalBatch};
+use metcd_core::state::command::{Command, FEATURE_LEVEL, MemberRecord};
+use metcd_core::state::outcome::CommandResult;
+use metcd_core::state::{State, StateReader};
+use metcd_core::wal::{Wal as _, WalBatch, WalError};
+use metcd_storage::replay::reconcile;
+use metcd_storage::wal::memory::{self, Disk, MemoryWal};
 use raft::eraftpb::Message;
 
 use crate::node::start::{install, peer_url, write_snapshot};
@@ -103,7 +103,7 @@ impl Cluster {
         let reader = state.reader();
         let applied = state.applied();
         let mut wal = memory::open(disk).unwrap();
-        let image = reconcile::<RecoveryError>(&mut wal, &applied, Some(applied.index), u64::MAX, &mut |_| unreachable!()).unwrap();
+        let image = reconcile::<WalError>(&mut wal, &applied, Some(applied.index), u64::MAX, &mut |_| unreachable!()).unwrap();
         let options = consensus::Options {
             id,
             boot,
@@ -136,7 +136,7 @@ impl Cluster {
             retain_revisions: u64::MAX,
             compaction_interval_ms: self.settings.compaction_interval_ms,
             retain_idempotency_ms: self.settings.retain_idempotency_ms,
-            own: metcd::datadir::advertised::AdvertisedInfo {
+            own: metcd_core::replica::AdvertisedInfo {
                 name: format!("member{id}"),
                 client_url: format!("http://machine-{id}:3379"),
                 peer_url: Some(peer_url(id)),

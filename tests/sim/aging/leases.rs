@@ -1,7 +1,7 @@
 //! Scripted histories of one lease, with leader changes and hung disks.
 
-use metcd::replication::replica::{LeaderReply, LeaderRequest};
-use metcd::state::command::{Body, LeaseExpiries, LeaseExpiry, LeaseGrant};
+use metcd_core::replica::{LeaderReply, LeaderRequest};
+use metcd_core::state::command::{Body, LeaseExpiries, LeaseExpiry, LeaseGrant};
 
 use super::cluster::Cluster;
 use super::{HOUR, MINUTE, Run, SECOND, command};

@@ -6,10 +6,10 @@ mod oracle;
 
 use std::sync::Arc;
 
-use metcd::replication::replica::LeaderRequest;
-use metcd::state::auth::command::{AuthChange, AuthCommand, CreateToken, PutUser};
-use metcd::state::command::{Body, Command, Delete, Idempotency, LeaseGrant, Put};
-use metcd::state::outcome::Success;
+use metcd_core::replica::LeaderRequest;
+use metcd_core::state::auth::command::{AuthChange, AuthCommand, CreateToken, PutUser};
+use metcd_core::state::command::{Body, Command, Delete, Idempotency, LeaseGrant, Put};
+use metcd_core::state::outcome::Success;
 
 use self::cluster::{Cluster, Settings};
 use self::oracle::{Item, Oracle};

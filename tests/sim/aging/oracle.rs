@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 
-use metcd::state::StateReader;
-use metcd::state::command::KeySpan;
-use metcd::state::reader::RangeQuery;
-use metcd::storage::store::{KvStore as _, Order, Table};
+use metcd_core::kv_store::{KvStore as _, Order, Table};
+use metcd_core::state::StateReader;
+use metcd_core::state::command::KeySpan;
+use metcd_core::state::reader::RangeQuery;
 
 use super::SECOND;
 use super::cluster::Cluster;

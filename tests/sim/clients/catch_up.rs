@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use metcd::replication::consensus::Role;
-use metcd::replication::replica::Event;
-use metcd::replication::replica::reconcile::sound_successor;
-use metcd::state::command::{Body, Put};
+use metcd_core::consensus::Role;
+use metcd_core::replica::Event;
+use metcd_core::replica::reconcile::sound_successor;
+use metcd_core::state::command::{Body, Put};
 use metcd_harness::noise;
 
 use super::{Client, Intent, write};

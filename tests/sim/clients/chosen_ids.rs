@@ -1,6 +1,6 @@
 //! A client that chooses its lease ID, and grants it again as soon as the lease is revoked or has expired.
 
-use metcd::state::command::{Body, LeaseGrant, LeaseRevoke};
+use metcd_core::state::command::{Body, LeaseGrant, LeaseRevoke};
 
 use super::{Client, Intent, Pending, write};
 use crate::calls::{Answer, Request};

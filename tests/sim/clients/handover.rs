@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use metcd::replication::replica::reconcile::sound_successor;
-use metcd::replication::replica::{LeaderRequest, NewMember};
-use metcd::state::command::{Body, LeaseGrant};
+use metcd_core::replica::reconcile::sound_successor;
+use metcd_core::replica::{LeaderRequest, NewMember};
+use metcd_core::state::command::{Body, LeaseGrant};
 
 use super::catch_up::{Absence, after_return};
 use super::{Client, Intent, write};

@@ -1,7 +1,7 @@
 //! Punctual lease holders during an impairment. A holder renews its leases one after another, in a round per third of the TTL, and moves to
 //! the next member after a failure. It must lose no lease.
 
-use metcd::state::command::{Body, LeaseGrant};
+use metcd_core::state::command::{Body, LeaseGrant};
 
 use super::{Client, Intent, write};
 use crate::calls::{Answer, Request};

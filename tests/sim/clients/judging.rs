@@ -1,6 +1,8 @@
 //! Reports responses to the oracles and updates the client's state.
 
-use metcd::state::outcome::{CommandError, CommandResult, DeleteRangeResult, KeyValue, LeaseGrantResult, PutResult, Success, TxnResult};
+use metcd_core::state::outcome::{
+    CommandError, CommandResult, DeleteRangeResult, KeyValue, LeaseGrantResult, PutResult, Success, TxnResult,
+};
 
 use super::{ACCOUNTS, DEPOSIT, Intent, Pending, account, amount_of, key_name, text_of, value_of};
 use crate::calls::{Answer, Request};

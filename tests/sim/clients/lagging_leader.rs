@@ -1,8 +1,8 @@
 //! Scripted histories in which the log of the leader has entries that its state lacks. The oracles check the leases.
 
-use metcd::replication::replica::{LeaderRequest, NewMember};
-use metcd::state::StateReader;
-use metcd::state::command::{Body, LeaseGrant, LeaseRevoke, MemberUpdate};
+use metcd_core::replica::{LeaderRequest, NewMember};
+use metcd_core::state::StateReader;
+use metcd_core::state::command::{Body, LeaseGrant, LeaseRevoke, MemberUpdate};
 
 use super::round_trips::Trial;
 use super::{Intent, write};
@@ -158,7 +158,7 @@ fn concurrent_removals_keep_the_quorum() {
 #[test]
 #[ignore = "special: scripts/simulate --mutants"]
 fn removal_without_a_second_check_is_found() {
-    metcd::testing::mutants::switch(Some(metcd::testing::mutants::Mutant::CheckRemovalOnce));
+    metcd_core::testing::mutants::switch(Some(metcd_core::testing::mutants::Mutant::CheckRemovalOnce));
     let (trial, leader) = remove_concurrently();
     assert_eq!(trial.reader(leader).removed().len(), 2);
 }

@@ -1,8 +1,8 @@
 //! The latency of each kind of request, in round trips between members. Requests arrive independently, and no resource is busy.
 
-use metcd::replication::replica;
-use metcd::state::command::{Body, KeySpan, LeaseGrant};
-use metcd::state::watch::{WatchFilter, Watcher};
+use metcd_core::replica;
+use metcd_core::state::command::{Body, KeySpan, LeaseGrant};
+use metcd_core::state::watch::{WatchFilter, Watcher};
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Client, Intent, choose_read, write};
@@ -262,6 +262,6 @@ fn follower_in_a_later_term_relays_no_renewal_to_its_former_leader() {
 #[test]
 #[ignore = "special: scripts/simulate --mutants"]
 fn renewal_without_a_quorum_is_found() {
-    metcd::testing::mutants::switch(Some(metcd::testing::mutants::Mutant::RenewWithoutQuorum));
+    metcd_core::testing::mutants::switch(Some(metcd_core::testing::mutants::Mutant::RenewWithoutQuorum));
     assert!(renews_with_one_follower(5));
 }

@@ -1,11 +1,11 @@
 //! Simulated log, apply and checkpoint threads. Each job takes virtual time, and the process can crash between any two steps.
 
-use metcd::replication::consensus::Persist;
-use metcd::replication::replica::applier::ApplyResults;
-use metcd::replication::replica::{self, ApplyJob, Checkpoint, CheckpointJob, LogJob};
-use metcd::snapshot::SnapshotError;
-use metcd::state::{SnapshotView, StateError, run_length};
-use metcd::storage::wal::{LogStart, Wal, WalBatch, WalError};
+use metcd_core::consensus::Persist;
+use metcd_core::replica::applier::ApplyResults;
+use metcd_core::replica::{self, ApplyJob, Checkpoint, CheckpointJob, LogJob};
+use metcd_core::state::{SnapshotView, StateError, run_length};
+use metcd_core::wal::{LogStart, Wal, WalBatch, WalError};
+use metcd_storage::snapshot::SnapshotError;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry};
 
 use super::start::{install, write_snapshot};

@@ -1,7 +1,7 @@
-//! The replica's event loop. It mirrors `src/replication/raft_loop`, with simulation events instead of threads.
+//! The replica's event loop. It mirrors `src/server/raft_loop`, with simulation events instead of threads.
 
-use metcd::replication::consensus::{Persist, Vitals};
-use metcd::replication::replica::{self, ApplyJob, Job, LogJob, Observed, Verdict};
+use metcd_core::consensus::{Persist, Vitals};
+use metcd_core::replica::{self, ApplyJob, Job, LogJob, Observed, Verdict};
 use raft::eraftpb::MessageType;
 
 use super::{Failure, File, Input, Process};

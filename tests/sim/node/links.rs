@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use metcd::replication::replica;
-use metcd::replication::transport::TransportLimits;
-use metcd::testing::link::{Carrier, Link, Output, RequestId, Response};
+use metcd_core::replica;
+use metcd_core::sender::TransportLimits;
+use metcd_core::testing::link::{Carrier, Link, Output, RequestId, Response};
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
@@ -139,7 +139,7 @@ impl Process {
         self.advance_link(world, origin.peer);
     }
 
-    /// Returns the counters of [`Vitals::transfers`](metcd::replication::consensus::Vitals::transfers).
+    /// Returns the counters of [`Vitals::transfers`](metcd_core::consensus::Vitals::transfers).
     pub(super) fn transfers(&self) -> BTreeMap<u64, u64> {
         self.links
             .iter()

@@ -13,15 +13,15 @@ pub mod start;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use metcd::replication::consensus::proposals::Proposal;
-use metcd::replication::consensus::{PeerProgress, View};
-use metcd::replication::replica::admission::Admissions;
-use metcd::replication::replica::applier::Applier;
-use metcd::replication::replica::{self, ApplyJob, AuthBarrier, CheckpointJob, LogJob, Replica, SteadyClock};
-use metcd::state::StateReader;
-use metcd::storage::store::MemoryStore;
-use metcd::storage::wal::LogStart;
-use metcd::storage::wal::memory::MemoryWal;
+use metcd_core::consensus::proposals::Proposal;
+use metcd_core::consensus::{PeerProgress, View};
+use metcd_core::kv_store::MemoryStore;
+use metcd_core::replica::admission::Admissions;
+use metcd_core::replica::applier::Applier;
+use metcd_core::replica::{self, ApplyJob, AuthBarrier, CheckpointJob, LogJob, Replica, SteadyClock};
+use metcd_core::state::StateReader;
+use metcd_core::wal::LogStart;
+use metcd_storage::wal::memory::MemoryWal;
 use raft::eraftpb::{ConfChangeV2, Entry};
 
 use crate::oracle::history::Auditor;

@@ -1,9 +1,9 @@
-//! Handling of peer messages. Admission mirrors `src/server/peers.rs`.
+//! Handling of peer messages. Admission mirrors `src/server/startup/peers.rs`.
 
-use metcd::replication::replica;
-use metcd::replication::replica::admission::{Introduction, MEMBER_REMOVED, MemberTable, SenderIdentity};
-use metcd::snapshot::{self, SnapshotReader};
-use metcd::state::level;
+use metcd_core::replica;
+use metcd_core::replica::admission::{Introduction, MEMBER_REMOVED, MemberTable, SenderIdentity};
+use metcd_core::state::level;
+use metcd_storage::snapshot::{self, SnapshotReader};
 use raft::eraftpb::{Message, MessageType};
 
 use super::start::{CLUSTER_ID, peer_url};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use metcd::replication::consensus::proposals::{Gate, Proposal};
-use metcd::replication::replica::{self, LeaderError, LeaderReply, LeaderRequest};
-use metcd::state::command::Command;
+use metcd_core::consensus::proposals::{Gate, Proposal};
+use metcd_core::replica::{self, LeaderError, LeaderReply, LeaderRequest};
+use metcd_core::state::command::Command;
 
 use super::{Input, Process};
 use crate::calls::{Answer, Request};

@@ -1,19 +1,19 @@
-//! Startup of a process from a machine's disk. Mirrors `src/recovery/start.rs`.
+//! Startup of a process from a machine's disk. Mirrors `src/server/recovery/start.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use metcd::datadir::advertised::{Advertised, AdvertisedInfo};
-use metcd::recovery::{reconcile, replay};
-use metcd::replication::consensus::{self, Consensus};
-use metcd::replication::replica::admission::Admissions;
-use metcd::replication::replica::applier::Applier;
-use metcd::replication::replica::{Options, Replica, SteadyClock};
-use metcd::snapshot::{self, SnapshotReader, SnapshotWriter};
-use metcd::state::command::{MemberRecord, MemberRole};
-use metcd::state::{SnapshotView, State};
-use metcd::storage::store::{KvStore, MemoryStore};
-use metcd::storage::wal::{Wal as _, memory};
+use metcd_core::consensus::{self, Consensus};
+use metcd_core::kv_store::{KvStore, MemoryStore};
+use metcd_core::replica::admission::Admissions;
+use metcd_core::replica::applier::Applier;
+use metcd_core::replica::{Advertised, AdvertisedInfo, Options, Replica, SteadyClock};
+use metcd_core::state::command::{MemberRecord, MemberRole};
+use metcd_core::state::{SnapshotView, State};
+use metcd_core::wal::Wal as _;
+use metcd_storage::replay::{reconcile, replay};
+use metcd_storage::snapshot::{self, SnapshotReader, SnapshotWriter};
+use metcd_storage::wal::memory;
 use raft::eraftpb::Entry;
 
 use super::{Failure, Process};
@@ -91,7 +91,7 @@ impl Process {
         let auditor = Auditor::open(&state.reader());
         // A long log is replayed before consensus starts. Every second boot uses a low threshold to cover that path.
         let held_bytes = if machine.boot.is_multiple_of(2) { LONG_LOG } else { u64::MAX };
-        let mut apply = |entries: Vec<Entry>| replay(&mut state, &entries, &mut |_| {});
+        let mut apply = |entries: Vec<Entry>| replay(&mut state, &entries, &mut |_| {}).map_err(Box::<dyn std::error::Error>::from);
         let image = reconcile(&mut wal, &found, newest.map(|(index, _)| index), held_bytes, &mut apply);
         let image = image.map_err(|error| disk(&error))?;
         let applied = state.applied();

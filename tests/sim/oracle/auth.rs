@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use metcd::replication::consensus::Consensus;
-use metcd::state::StateReader;
-use metcd::state::command::{Body, EntryPayload};
+use metcd_core::consensus::Consensus;
+use metcd_core::state::StateReader;
+use metcd_core::state::command::{Body, EntryPayload};
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType};
 

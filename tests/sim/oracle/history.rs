@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-use metcd::state::StateReader;
-use metcd::state::reader::ReadError;
-use metcd::state::watch::{Changes, EventKind, Watcher};
+use metcd_core::state::StateReader;
+use metcd_core::state::reader::ReadError;
+use metcd_core::state::watch::{Changes, EventKind, Watcher};
 
 use crate::watching::everything;
 pub use metcd_harness::oracles::history::{History, KeyChange};
@@ -55,7 +55,7 @@ impl Auditor {
 }
 
 /// Converts a watch event to a key change.
-pub fn key_change(event: &metcd::state::watch::Event) -> KeyChange {
+pub fn key_change(event: &metcd_core::state::watch::Event) -> KeyChange {
     let key = String::from_utf8_lossy(&event.kv.key).into_owned();
     let value = (event.kind == EventKind::Put).then(|| String::from_utf8_lossy(&event.kv.value).into_owned());
     (key, value)

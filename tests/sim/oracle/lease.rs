@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use metcd::state::{LeaseChange, StateReader};
+use metcd_core::state::{LeaseChange, StateReader};
 
 use super::at;
 use crate::machine::FASTEST_CLOCK;

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use metcd::replication::consensus::Consensus;
-use metcd::state::SnapshotView;
-use metcd::storage::wal::LogStart;
+use metcd_core::consensus::Consensus;
+use metcd_core::state::SnapshotView;
+use metcd_core::wal::LogStart;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
 
 /// An entry that is being written to disk.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use metcd::state::StateReader;
+use metcd_core::state::StateReader;
 
 #[derive(Default)]
 pub struct StateOracle {

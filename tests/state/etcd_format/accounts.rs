@@ -1,8 +1,8 @@
 //! Users and roles keep their permissions, and no conversion opens the store or locks out its administrators.
 
 use bytes::Bytes;
-use metcd::snapshot::etcd::NoAdministrator;
-use metcd::state::auth::command::{AuthChange, AuthCommand, CreateToken, Permission, PermissionType, PutRole, PutUser, RoleNames};
+use metcd_core::state::auth::command::{AuthChange, AuthCommand, CreateToken, Permission, PermissionType, PutRole, PutUser, RoleNames};
+use metcd_storage::snapshot::etcd::NoAdministrator;
 use prost::encoding::string;
 
 use super::files::{Pair, database};

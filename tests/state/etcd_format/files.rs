@@ -1,6 +1,6 @@
 //! Files that etcd can write and metcd does not, and unusable files.
 
-use metcd::snapshot::etcd::bbolt::Writer;
+use metcd_storage::snapshot::etcd::bbolt::Writer;
 use prost::encoding::{bytes, uint64};
 
 use super::*;
@@ -121,7 +121,7 @@ fn content_that_forms_no_state_is_rejected() {
         let error = found.err().expect(expected).to_string();
         assert!(error.contains(expected), "{error}");
     }
-    let longest = "\0".repeat(metcd::api::MAX_KEY_BYTES);
+    let longest = "\0".repeat(metcd_server::api::MAX_KEY_BYTES);
     assert_eq!(with(&[version(&longest, 2, 2, 1, 0)], &[]).unwrap().0.keys, 1);
 }
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use metcd::snapshot::etcd::EtcdFileError;
-use metcd::snapshot::etcd::bbolt::{Database, Writer};
+use metcd_storage::snapshot::etcd::EtcdFileError;
+use metcd_storage::snapshot::etcd::bbolt::{Database, Writer};
 
 type Records = Vec<(Vec<u8>, Vec<u8>)>;
 

@@ -74,13 +74,13 @@ fn garbage_collection_retains_only_live_records() {
             rows += 1;
             std::ops::ControlFlow::Continue(())
         };
-        node.store.scan(table, all, metcd::storage::store::Order::Asc, count).unwrap();
+        node.store.scan(table, all, metcd_core::kv_store::Order::Asc, count).unwrap();
         rows
     };
     assert_eq!(
         (
-            rows(metcd::storage::store::Table::Index),
-            rows(metcd::storage::store::Table::Revision)
+            rows(metcd_core::kv_store::Table::Index),
+            rows(metcd_core::kv_store::Table::Revision)
         ),
         (1, 1)
     );

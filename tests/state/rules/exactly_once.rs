@@ -156,7 +156,7 @@ fn sessions_survive_a_restart_of_the_state() {
     let sessions = node
         .records()
         .into_iter()
-        .filter(|record| record.table == metcd::storage::store::Table::Session)
+        .filter(|record| record.table == metcd_core::kv_store::Table::Session)
         .count();
     assert_eq!(sessions, 1 + 2, "a header, and the blocks that hold 300 to 700");
 }
@@ -166,7 +166,7 @@ fn results_below_the_low_water_mark_are_deleted_from_their_block_since_level_3()
     let commands: Vec<_> = (1..=200).map(|seq| command(seq, Body::Put(put(b"a", b"1")))).collect();
     let session_bytes = |node: &Node| -> usize {
         let records = node.records().into_iter();
-        let sessions = records.filter(|record| record.table == metcd::storage::store::Table::Session);
+        let sessions = records.filter(|record| record.table == metcd_core::kv_store::Table::Session);
         sessions.map(|record| record.value.len()).sum()
     };
     for (level, is_trimmed) in [(2, false), (3, true)] {

@@ -18,7 +18,7 @@ fn idempotency_key_replays_the_first_result_without_changes() {
 fn result_size_counts_towards_the_table_limit() {
     let mut node = Node::new();
     node.put(b"a", &[b'v'; 1000]);
-    let bounded = |key| metcd::state::command::Idempotency {
+    let bounded = |key| metcd_core::state::command::Idempotency {
         max_bytes: 1000,
         ..idempotency(key, b"f", 10)
     };

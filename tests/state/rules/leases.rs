@@ -70,7 +70,7 @@ fn owned_lease_is_removed_when_its_key_is_overwritten_or_deleted() {
 fn rejected_put_with_ttl_creates_no_lease() {
     let mut node = Node::new();
     node.put(b"a", b"1");
-    let conditions = Some(metcd::state::command::Conditions {
+    let conditions = Some(metcd_core::state::command::Conditions {
         if_none_match_any: true,
         ..Default::default()
     });
@@ -115,7 +115,7 @@ fn assigned_lease_ids_are_never_used_again() {
 #[test]
 #[ignore = "extended: writes many keys"]
 fn a_large_lease_is_deleted_in_steps() {
-    use metcd::state::lease::{MAX_ATOMIC_KEYS, STEP_KEYS};
+    use metcd_core::state::lease::{MAX_ATOMIC_KEYS, STEP_KEYS};
     let mut node = Node::at_level(3);
     let (id, count) = (1, MAX_ATOMIC_KEYS + 1);
     node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 5000, id }));

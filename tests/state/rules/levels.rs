@@ -1,6 +1,6 @@
 //! Mixed-release clusters. Feature levels above this build's level are simulated.
 
-use metcd::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
+use metcd_storage::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
 
 use super::members::{change, conf_state};
 use super::*;
@@ -49,7 +49,7 @@ fn state_and_snapshots_stay_compatible_until_all_members_are_upgraded() {
     assert!(matches!(rejected, SnapshotError::TooNew { found: 2, own: 1 }), "{rejected}");
     assert!(SnapshotReader::new_as(&head(&newer)[..], 2).is_ok());
     // The first release reads this field first and rejects any value other than 1.
-    let record = newer.store.get(metcd::storage::store::Table::Meta, b"state").unwrap().unwrap();
+    let record = newer.store.get(metcd_core::kv_store::Table::Meta, b"state").unwrap().unwrap();
     assert_eq!(record[..2], [0x08, 2]);
     assert!(matches!(
         State::open_as(newer.store.clone(), 1).err(),

@@ -132,7 +132,7 @@ fn outgoing_member_remains_until_the_joint_configuration_is_left() {
 
 #[test]
 fn invalid_changes_are_rejected_without_effect() {
-    let mut node = Node::of(std::sync::Arc::new(metcd::storage::store::MemoryStore::new()), &[1]);
+    let mut node = Node::of(std::sync::Arc::new(metcd_core::kv_store::MemoryStore::new()), &[1]);
     let before = node.records();
     let last = MembershipChange {
         remove: vec![1],
@@ -157,7 +157,7 @@ fn invalid_changes_are_rejected_without_effect() {
     );
     let leave = raw_conf_entry(node.next_index(), &ConfChangeV2::default());
     assert_eq!(node.state.begin_conf(&leave).unwrap(), ConfDecision::Refuse);
-    let differs = |after: &metcd::state::Record| after.table != metcd::storage::store::Table::Meta && !before.contains(after);
+    let differs = |after: &metcd_core::state::Record| after.table != metcd_core::kv_store::Table::Meta && !before.contains(after);
     assert_eq!(node.records().iter().filter(|record| differs(record)).count(), 0);
     assert_eq!(node.reader().applied().conf_state.voters, [1]);
 }

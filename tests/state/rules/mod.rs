@@ -15,16 +15,16 @@ mod witness;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metcd::state::command::{
+use metcd_core::kv_store::{KvStore, MemoryStore, WriteBatch};
+use metcd_core::state::command::{
     Body, Compact, Compare, CompareOp, CompareTarget, DeleteRange, EntryPayload, Evict, FEATURE_LEVEL, HashReport, KeySpan, LeaseExpire,
     LeaseGrant, LeaseRevoke, MemberRecord, MemberUpdate, MembershipChange, Put, RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
 };
-use metcd::state::outcome::{
+use metcd_core::state::outcome::{
     CommandError, CommandResult, ConflictCode, DeleteRangeResult, KeyValue, LeaseGrantResult, PutResult, Success, TxnResponse, TxnResult,
 };
-use metcd::state::reader::{RangeQuery, ReadError};
-use metcd::state::{ConfDecision, LeaseChange, State, StateError};
-use metcd::storage::store::{KvStore, MemoryStore, WriteBatch};
+use metcd_core::state::reader::{RangeQuery, ReadError};
+use metcd_core::state::{ConfDecision, LeaseChange, State, StateError};
 use prost::Message;
 use protobuf::Message as ProtobufMessage;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};

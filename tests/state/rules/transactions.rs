@@ -12,7 +12,7 @@ fn comparisons_see_the_initial_state_and_operations_see_earlier_operations() {
         target: 1,
         ..Compare::default()
     };
-    let get = metcd::state::command::TxnGet {
+    let get = metcd_core::state::command::TxnGet {
         span: KeySpan::prefix(b""),
         ..Default::default()
     };
@@ -66,7 +66,7 @@ fn txn_with_a_missing_lease_changes_nothing() {
 
 #[test]
 fn first_failing_operation_decides_the_error_from_level_4() {
-    let future = TxnOpBody::Get(metcd::state::command::TxnGet {
+    let future = TxnOpBody::Get(metcd_core::state::command::TxnGet {
         span: KeySpan::single(b"a"),
         revision: Some(99),
         ..Default::default()
@@ -118,7 +118,7 @@ fn txn_over_the_response_or_scan_limit_changes_nothing() {
         node.put(key, &[b'v'; 500]);
     }
     let get = |count_only, keys_only, limit| {
-        TxnOpBody::Get(metcd::state::command::TxnGet {
+        TxnOpBody::Get(metcd_core::state::command::TxnGet {
             span: KeySpan::prefix(b""),
             count_only,
             keys_only,

@@ -1,6 +1,6 @@
 //! The state of a witness, and the effect of a witness on its peers.
 
-use metcd::state::{Record, facts, level};
+use metcd_core::state::{Record, facts, level};
 
 use super::members::{change, conf_state};
 use super::*;

@@ -1,7 +1,7 @@
 //! The bcrypt hash of a user always belongs to the current password.
 
-use metcd::state::auth::Password;
-use metcd::state::auth::command::AddBcrypt;
+use metcd_core::state::auth::Password;
+use metcd_core::state::auth::command::AddBcrypt;
 
 use super::*;
 

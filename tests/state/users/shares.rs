@@ -1,6 +1,6 @@
 //! Per-user accounting of idempotency records and leases.
 
-use metcd::state::command::{Idempotency, LeaseExpire, LeaseRevoke};
+use metcd_core::state::command::{Idempotency, LeaseExpire, LeaseRevoke};
 
 use super::*;
 

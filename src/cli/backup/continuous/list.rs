@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use metcd_server::backup::{Catalog, FullName, Point, Target, Window, format_time};
 use serde_json::{Value, json};
 
 use super::{SourceArgs, newest};
-use crate::backup::{Catalog, FullName, Point, Target, Window, format_time};
 use crate::cli::client::ClientArgs;
 use crate::cli::io::output::{self, Format, Table};
 use crate::cli::{CliError, print};
@@ -17,7 +17,7 @@ use crate::cli::{CliError, print};
                         metcd backup list --config /etc/metcd/metcd.toml\n\n\
                         Of several clusters, the command names all and shows the newest. \
                         The exit code is 1 if an object is unusable, or if the end of the backup cannot be restored.")]
-pub struct ListArgs {
+pub(crate) struct ListArgs {
     #[command(flatten)]
     source: SourceArgs,
     /// Read the URL and the key from the configuration file of a member.

@@ -7,18 +7,18 @@ mod verify;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use metcd_server::backup::{self, BackupError, ClusterBackup, Destination, Found};
+use metcd_server::config::{BackupConfig, BackupUrl};
 use tempfile::TempDir;
 
 use super::interrupt::Interrupt;
-use crate::backup::{self, BackupError, ClusterBackup, Destination, Found};
 use crate::cli::CliError;
 use crate::cli::client::{ClientArgs, runtime};
 use crate::cli::io::output::warn;
-use crate::config::{BackupConfig, BackupUrl};
 
 /// `metcd backup …`
 #[derive(Debug, Subcommand)]
-pub enum BackupCommand {
+pub(crate) enum BackupCommand {
     /// Show the periods that can be restored, their full backups, and the gaps.
     List(list::ListArgs),
     /// Restore the newest backup into a temporary directory, and compare its hash with the cluster.

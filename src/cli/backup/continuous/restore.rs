@@ -4,10 +4,17 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use metcd_core::state::StateReader;
+use metcd_core::state::command::KeySpan;
+use metcd_core::state::reader::RangeQuery;
+use metcd_server::backup::{self, BackupError, Catalog, ClusterBackup, Destination, Rebuilt, Target, format_time};
+use metcd_server::config::Config;
+use metcd_server::recovery;
+use metcd_storage::progress::Progress;
+use metcd_storage::snapshot::{self, SnapshotWriter};
 use serde_json::json;
 
 use super::{Interrupt, SourceArgs, in_temporary_files, of_running_cluster, temporary_directory};
-use crate::backup::{self, BackupError, Catalog, ClusterBackup, Destination, Rebuilt, Target, format_time};
 use crate::cli::CliError;
 use crate::cli::backup::offline::{described, report_effects};
 use crate::cli::backup::online::args::{OnlineArgs, excludes_directory, requires_prefix};
@@ -19,13 +26,6 @@ use crate::cli::client::{ClientArgs, runtime};
 use crate::cli::io::atomic_file::AtomicFile;
 use crate::cli::io::output::{Format, warn};
 use crate::cli::serve::ConfigArgs;
-use crate::config::Config;
-use crate::recovery;
-use crate::snapshot::{self, SnapshotWriter};
-use crate::state::StateReader;
-use crate::state::command::KeySpan;
-use crate::state::reader::RangeQuery;
-use crate::telemetry::Progress;
 
 const WRITING: &str = "writing the restored state";
 const PAGE_KEYS: usize = 1000;
@@ -44,7 +44,7 @@ const PAGE_BYTES: usize = 4 << 20;
     mut_arg("dry_run", requires_prefix),
     mut_arg("prefix", excludes_directory)
 )]
-pub struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]

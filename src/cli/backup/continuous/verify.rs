@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use metcd_server::backup::{self, Catalog, ClusterBackup, Point, Target, format_time};
 use serde_json::json;
 
 use super::{Interrupt, SourceArgs, in_temporary_files, newest, of_running_cluster, temporary_directory};
-use crate::backup::{self, Catalog, ClusterBackup, Point, Target, format_time};
 use crate::cli::CliError;
 use crate::cli::client::{ClientArgs, runtime};
 use crate::cli::io::output::{Format, warn};
@@ -17,7 +17,7 @@ use crate::cli::io::output::{Format, warn};
                         metcd backup verify /mnt/backup --key-file backup.key --offline\n\n\
                         The restore uses $TMPDIR. The comparison needs the role backup or root. The result is stored in the backup, \
                         and all members report it within a minute.")]
-pub struct VerifyArgs {
+pub(crate) struct VerifyArgs {
     #[command(flatten)]
     source: SourceArgs,
     /// Read the URL and the key from the configuration file of a member.

@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 
 use clap::{Arg, Args};
+use metcd_server::backup::{Target, format_time};
 
 use super::moment::Moment;
-use crate::backup::{Target, format_time};
 use crate::cli::client::ClientArgs;
 use crate::cli::io::output::warn;
 

@@ -1,20 +1,20 @@
 //! Reads the running cluster of an online restore.
 
 use bytes::Bytes;
+use metcd_client::{ClientError, ListOptions, Page, Range};
+use metcd_core::state::command::KeySpan;
+use metcd_core::state::outcome::KeyValue;
+use metcd_server::api::MAX_KEY_BYTES;
+use metcd_storage::progress::Progress;
 use tokio::runtime::Runtime;
 
 use super::args::OnlineArgs;
 use super::copy::{CopyWriter, KeyCopy};
-use crate::api::MAX_KEY_BYTES;
 use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
 use crate::cli::client::{ClientArgs, Session, runtime};
 use crate::cli::io::output::warn;
 use crate::cli::keys::consent;
-use crate::client::{self, ClientError, ListOptions, Page, Range};
-use crate::state::command::KeySpan;
-use crate::state::outcome::KeyValue;
-use crate::telemetry::Progress;
 
 /// The cluster that receives the keys.
 pub(in crate::cli::backup) struct Cluster<'a> {
@@ -188,7 +188,7 @@ pub(super) fn digest(value: &[u8]) -> Bytes {
     Bytes::copy_from_slice(blake3::hash(value).as_bytes())
 }
 
-fn with_value(kv: &client::KeyValue, value: Bytes) -> KeyValue {
+fn with_value(kv: &metcd_client::KeyValue, value: Bytes) -> KeyValue {
     KeyValue {
         key: kv.key.clone().into(),
         value,

@@ -5,12 +5,12 @@
 use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
 
 use bytes::Bytes;
+use metcd_core::state::outcome::KeyValue;
+use metcd_storage::snapshot::etcd::Sorter;
 use prost::Message as _;
 use tempfile::SpooledTempFile;
 
 use crate::cli::CliError;
-use crate::snapshot::etcd::Sorter;
-use crate::state::outcome::KeyValue;
 
 /// Memory for the versions, and for their keys, before a file is used.
 const MEMORY_BYTES: usize = 4 << 20;

@@ -1,17 +1,17 @@
 //! `metcd restore --prefix`: the online restore from the history of the cluster.
 
 use bytes::Bytes;
+use metcd_client::ClientError;
+use metcd_server::backup::Target;
 
 use super::args::OnlineArgs;
 use super::cluster::{Cluster, UnreadKeys};
 use super::moment::{OTHER_SOURCES, revision_at};
 use super::plan::{Coverage, OldKeys};
 use super::write;
-use crate::backup::Target;
 use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
 use crate::cli::client::ClientArgs;
-use crate::client::ClientError;
 
 pub(in crate::cli) fn run(client: &ClientArgs, args: &OnlineArgs) -> Result<(), CliError> {
     Interrupt::guard(|interrupt| {

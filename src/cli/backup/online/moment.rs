@@ -2,16 +2,16 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use metcd_client::{ClientError, HistoryOptions, KeyValue, ListOptions, Range};
+use metcd_server::backup::format_time;
+use metcd_server::config::units::read_duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::cluster::Cluster;
-use crate::backup::format_time;
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::io::output::warn;
-use crate::client::{ClientError, HistoryOptions, KeyValue, ListOptions, Range};
-use crate::config::units::read_duration;
 
 pub(super) const OTHER_SOURCES: &str =
     "use `metcd snapshot restore FILE --prefix PREFIX --into URL`, or `metcd backup restore BACKUP --prefix PREFIX --into URL`";

@@ -1,6 +1,8 @@
 //! Compares the old keys with the current keys. A key that cannot be restored is reported, and does not prevent the restore of other keys.
 
 use bytes::Bytes;
+use metcd_core::state::outcome::KeyValue;
+use metcd_storage::progress::Progress;
 
 use super::cluster::{Cluster, digest};
 use super::copy::KeyCopy;
@@ -8,8 +10,6 @@ use super::summary::Summary;
 use crate::cli::CliError;
 use crate::cli::import::batch::{Batch, Change, Write};
 use crate::cli::import::preview::Effect;
-use crate::state::outcome::KeyValue;
-use crate::telemetry::Progress;
 
 /// The keys of the prefix at the restored moment.
 pub(in crate::cli::backup) struct OldKeys {

@@ -4,22 +4,23 @@
 
 use std::path::Path;
 
+use metcd_core::state::Record;
+use metcd_core::state::command::MemberRecord;
+use metcd_server::backup::Target;
+use metcd_storage::snapshot::etcd::{EtcdFile, Import, is_etcd_file};
+use metcd_storage::snapshot::{CHUNK_BYTES, RecordSource as _, SnapshotError, open_reader};
+
 use super::args::OnlineArgs;
 use super::cluster::Cluster;
 use super::copy::CopyWriter;
 use super::plan::{Coverage, OldKeys};
 use super::write;
-use crate::backup::Target;
 use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
 use crate::cli::backup::offline::{unusable, unusable_etcd_file};
 use crate::cli::backup::spool::SnapshotInput;
 use crate::cli::client::ClientArgs;
 use crate::cli::io::output::warn;
-use crate::snapshot::etcd::{EtcdFile, Import, is_etcd_file};
-use crate::snapshot::{CHUNK_BYTES, RecordSource as _, SnapshotError, open_reader};
-use crate::state::Record;
-use crate::state::command::MemberRecord;
 
 type NextRecords = dyn FnMut() -> Result<Option<Vec<Record>>, SnapshotError>;
 
@@ -147,11 +148,10 @@ fn old_keys(cluster: &Cluster<'_>, input: &SnapshotInput, mut content: Content) 
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-    use crate::state::{SnapshotView, State};
-    use crate::storage::store::MemoryStore;
+    use metcd_core::kv_store::MemoryStore;
+    use metcd_core::state::{SnapshotView, State};
+    use std::sync::Arc;
 
     #[test]
     fn only_the_snapshot_of_a_witness_has_its_mark() {

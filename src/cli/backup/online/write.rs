@@ -2,6 +2,8 @@
 
 use std::io::{self, IsTerminal as _};
 
+use metcd_client::Range;
+
 use super::cluster::Cluster;
 use super::copy::KeyCopy;
 use super::no_space::{self, NOTHING_WRITTEN};
@@ -13,7 +15,6 @@ use crate::cli::import::batch::{BatchWriter, KeyResult};
 use crate::cli::import::space::{Shortfall, Space};
 use crate::cli::io::output::{argument, warn};
 use crate::cli::keys::{consent, undo};
-use crate::client::Range;
 
 const NOT_ATOMIC: &str = "note: this restore is not atomic: clients see each of its transactions";
 

@@ -8,9 +8,10 @@
 
 use std::time::Duration;
 
+use metcd_server::api::etcd::client::{Code, Trouble};
+
 use super::leases::Fault;
 use super::source::{LeaseTime, Source, Span};
-use crate::api::etcd::client::{Code, Trouble};
 use crate::cli::CliError;
 
 /// Kubernetes and k3s write only below this folder.

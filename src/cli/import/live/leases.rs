@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use metcd_server::api::etcd::client::Trouble;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::source::{LeaseTime, Source};
 use super::target::{LeaseState, Target};
-use crate::api::etcd::client::Trouble;
 use crate::cli::CliError;
 
 /// Interval for checking which leases need renewal.

@@ -15,6 +15,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use metcd_client::{ClientError, Range};
+use metcd_server::api::etcd::client::{Code, Trouble};
+use metcd_storage::etcd_proto::mvccpb::event::EventType;
+use metcd_storage::etcd_proto::mvccpb::{Event, KeyValue};
 use tokio::time::timeout;
 
 use super::leases::{Ensured, Fault, Leases};
@@ -22,13 +26,9 @@ use super::report::Report;
 use super::source::{Page, Source, Span, Watch, WatchMessage};
 use super::target::{Changes, Target, Written};
 use super::verify::{KeySample, KeySet};
-use crate::api::etcd::client::{Code, Trouble};
-use crate::api::etcd::proto::mvccpb::event::EventType;
-use crate::api::etcd::proto::mvccpb::{Event, KeyValue};
 use crate::cli::CliError;
 use crate::cli::import::batch::Change;
 use crate::cli::keys::kv::shortened;
-use crate::client::{ClientError, Range};
 
 /// Limits of a batch of changes.
 const MAX_PENDING: usize = 1000;
@@ -563,7 +563,7 @@ async fn difference(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::command::KeySpan;
+    use metcd_core::state::command::KeySpan;
 
     #[test]
     fn event_is_applied_if_newer_than_its_page() {

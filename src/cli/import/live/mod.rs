@@ -20,6 +20,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use metcd_client::member_url::{MemberUrl, without_password};
+use metcd_client::{ClientError, Range, Trust, etcd_spelled_out};
+use metcd_server::api::etcd::client::Trouble;
+use metcd_server::config::expand_home;
+use metcd_server::tls::private_key;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -29,17 +34,12 @@ use self::report::Report;
 use self::source::{Login, Source, Span};
 use self::target::Target;
 use self::verify::verify;
-use crate::api::etcd::client::Trouble;
 use crate::cli::CliError;
 use crate::cli::admin::password;
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, file_or_variable};
 use crate::cli::io::output::warn;
 use crate::cli::io::process::{interrupted, unless_interrupted};
-use crate::client::{ClientError, Range, etcd_spelled_out};
-use crate::config::expand_home;
-use crate::member_url::{MemberUrl, without_password};
-use crate::tls::{Trust, private_key};
 
 /// The source counts as idle if its revision is unchanged for this time.
 const QUIET: Duration = Duration::from_secs(1);

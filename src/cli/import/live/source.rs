@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use metcd_client::Trust;
+use metcd_client::member_url::MemberUrl;
+use metcd_core::state::command::KeySpan;
+use metcd_server::api::etcd::client::{Code, Connection, ResponseStream, Status, Trouble};
+use metcd_storage::etcd_proto::etcdserverpb::watch_request::RequestUnion;
+use metcd_storage::etcd_proto::etcdserverpb::{
+    AuthenticateRequest, AuthenticateResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
+use metcd_storage::etcd_proto::mvccpb::{Event, KeyValue};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::kine;
 use super::report::Report;
-use crate::api::etcd::client::{Code, Connection, ResponseStream, Status, Trouble};
-use crate::api::etcd::proto::etcdserverpb::watch_request::RequestUnion;
-use crate::api::etcd::proto::etcdserverpb::{
-    AuthenticateRequest, AuthenticateResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
-};
-use crate::api::etcd::proto::mvccpb::{Event, KeyValue};
-use crate::member_url::MemberUrl;
-use crate::state::command::KeySpan;
-use crate::tls::Trust;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Long enough for a busy member to return a large page.

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use metcd_client::{Client, ClientError, ListOptions, NO_PROBLEM, Range, Scan};
 use tokio::time::sleep;
 
 use super::report::Report;
 use crate::cli::CliError;
 use crate::cli::client::advice;
 use crate::cli::import::batch::{Batch, BatchWriter, Change, KeyResult, Write};
-use crate::client::{Client, ClientError, ListOptions, NO_PROBLEM, Range, Scan};
 
 /// Maximum number of transactions in flight.
 const TXNS_AT_ONCE: usize = 8;

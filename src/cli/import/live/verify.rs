@@ -11,12 +11,12 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use bytes::Bytes;
+use metcd_server::api::etcd::client::{Code, Trouble};
 use tokio::time::sleep;
 
 use super::kine;
 use super::leases::Fault;
 use super::mirror::Mirror;
-use crate::api::etcd::client::{Code, Trouble};
 use crate::cli::CliError;
 
 /// Checks before and after a new comparison of all keys. A check can meet a compaction or the expiry of a lease.

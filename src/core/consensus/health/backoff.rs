@@ -2,7 +2,7 @@
 //!
 //! Each member counts the impaired leaders that it has seen go, so a successor knows that the last change was recent.
 
-use crate::replication::consensus::Term;
+use crate::consensus::Term;
 
 /// The first interval. It doubles while the successors are impaired too.
 const FIRST_INTERVAL_MS: u64 = 60_000;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use raft::eraftpb::{Message, MessageType};
 
-use crate::replication::consensus::{LogIndex, Term};
+use crate::consensus::{LogIndex, Term};
 use backoff::Backoff;
 pub use meter::Wait;
 use meter::{Meter, Pace};
@@ -41,7 +41,7 @@ const CLEAR_FACTOR: u64 = 4;
 const SATURATED_MS: u64 = 3_600_000;
 
 /// Returns the time without progress after which the verdict makes a member unready.
-pub(crate) fn stall_limit(election_timeout: Duration) -> Duration {
+pub fn stall_limit(election_timeout: Duration) -> Duration {
     election_timeout.max(Duration::from_millis(MIN_PERIOD_MS)) * STALL_PERIODS as u32
 }
 

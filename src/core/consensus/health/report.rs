@@ -6,7 +6,7 @@
 use raft::eraftpb::{Message, MessageType};
 
 use super::verdict::{Impairment, Resource};
-use crate::replication::consensus::LogIndex;
+use crate::consensus::LogIndex;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Report {

@@ -51,7 +51,7 @@ impl Impairment {
     }
 
     /// Whether the disk or the store hangs.
-    pub fn is_hung(&self) -> bool {
+    pub(crate) fn is_hung(&self) -> bool {
         self.stalled && self.is_local()
     }
 }

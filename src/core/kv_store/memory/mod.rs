@@ -24,17 +24,17 @@ use std::{
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 
 use super::{KeyRange, KvStore, Op, Order, StoreError, TABLES, Table, Visitor, WriteBatch, check_keys};
-pub(super) use table::{Step, Table as PackedTable};
+pub use table::{Step, Table as PackedTable};
 
 /// Maximum changes per lock acquisition. Bounds the wait time of readers.
-pub(super) const OPS_PER_HOLD: usize = 1024;
+pub const OPS_PER_HOLD: usize = 1024;
 /// Maximum records scanned per lock acquisition.
 const RECORDS_PER_HOLD: usize = super::ATOMIC_SCAN_RECORDS;
 
 /// Page capacity for sequential inserts.
 const LARGE_PAGE: u16 = 16 * 1024;
 /// Page capacity for random inserts. Small pages keep the number of touched cache lines low.
-pub(super) const SMALL_PAGE: u16 = 4 * 1024;
+pub const SMALL_PAGE: u16 = 4 * 1024;
 
 /// The in-memory [`KvStore`].
 #[derive(Debug)]

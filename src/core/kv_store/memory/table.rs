@@ -47,7 +47,7 @@ impl Slab {
 
 /// Result of a bounded scan.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::storage::store) enum Step {
+pub enum Step {
     /// The range is exhausted or the visitor stopped.
     Done,
     /// The limit was reached. Resume after this key.
@@ -59,7 +59,7 @@ pub(in crate::storage::store) enum Step {
 /// *Invariants*: a page is never empty and holds the keys from its separator up to the next. The first separator is empty unless the first
 /// page was removed. An insert below the first separator then creates a page with the empty separator.
 #[derive(Debug)]
-pub(in crate::storage::store) struct Table {
+pub struct Table {
     pages: Directory,
     slab: Slab,
     page_heap: usize,
@@ -68,7 +68,7 @@ pub(in crate::storage::store) struct Table {
 }
 
 impl Table {
-    pub(in crate::storage::store) fn new(capacity: u16) -> Table {
+    pub fn new(capacity: u16) -> Table {
         Table {
             pages: Directory::default(),
             slab: Slab::default(),
@@ -92,7 +92,7 @@ impl Table {
     }
 
     /// Sets `key` to `value`.
-    pub(in crate::storage::store) fn put(&mut self, key: &[u8], value: &Arc<[u8]>) {
+    pub fn put(&mut self, key: &[u8], value: &Arc<[u8]>) {
         // Fast path for sequential inserts, such as history rows and snapshot loading.
         let last = self.pages.last().filter(|last| self.pages.page(*last).ends_before(key));
         let Some(place) = last.or_else(|| self.pages.find(key)) else {
@@ -120,7 +120,7 @@ impl Table {
     }
 
     /// Removes `key` if it exists.
-    pub(in crate::storage::store) fn delete(&mut self, key: &[u8]) {
+    pub fn delete(&mut self, key: &[u8]) {
         let Some(place) = self.pages.find(key) else { return };
         let page = self.pages.page_mut(place);
         let Ok(i) = page.search(key) else { return };
@@ -138,7 +138,7 @@ impl Table {
     }
 
     /// Visits at most `limit` records of the range.
-    pub(in crate::storage::store) fn scan(&self, range: KeyRange<'_>, order: Order, limit: usize, visit: Visitor<'_>) -> Step {
+    pub fn scan(&self, range: KeyRange<'_>, order: Order, limit: usize, visit: Visitor<'_>) -> Step {
         match order {
             Order::Asc => self.scan_up(range, limit, visit),
             Order::Desc => self.scan_down(range, limit, visit),
@@ -146,7 +146,7 @@ impl Table {
     }
 
     /// Heap held, estimated.
-    pub(in crate::storage::store) fn heap(&self) -> usize {
+    pub fn heap(&self) -> usize {
         self.page_heap + self.slab.bytes
     }
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::replication::consensus::Role;
+use crate::consensus::Role;
+use crate::kv_store::MemoryStore;
 use crate::state::State;
-use crate::storage::store::MemoryStore;
-use crate::storage::wal::LogStart;
+use crate::wal::LogStart;
 
 const CLUSTER: u64 = 0xc1;
 const OWN: u64 = 1;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType};
 
-use crate::replication::consensus::LogIndex;
+use crate::consensus::LogIndex;
 use crate::state::command::{LeaseExpire, LeaseGrant, LeaseRevoke};
 
 /// The lease IDs that unapplied entries name, each with the last index of such an entry.

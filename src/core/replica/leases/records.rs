@@ -33,8 +33,8 @@
 //! Besides the cases above, a renewal waits for one commit after a slow grant while other clients wrote, after a leader has crashed within
 //! half a TTL of its election, and directly after a leader of 0.4.0 was replaced.
 
-use crate::replication::replica::Replica;
-use crate::replication::replica::lease_clock::{Inherited, Record};
+use crate::replica::Replica;
+use crate::replica::lease_clock::{Inherited, Record};
 use crate::state::command::{Body, LeaseExpiries, LeaseExpiry};
 use crate::state::level;
 use crate::state::reader::LeaseInfo;
@@ -93,7 +93,7 @@ impl Kind {
 }
 
 /// Returns whether a record stays until the next renewal, which waits for its withdrawal.
-pub(crate) fn is_kept_record(ends_ms: u64, ttl_ms: u64) -> bool {
+pub fn is_kept_record(ends_ms: u64, ttl_ms: u64) -> bool {
     ttl_ms >= LONG_TTL_MS && Kind::of(ends_ms) == Kind::Final
 }
 
@@ -225,7 +225,7 @@ impl<F> Replica<F> {
     }
 
     /// Proposes the withdrawal that cannot wait for the next tick.
-    pub(in crate::replication::replica) fn begin_withdrawal(&mut self) {
+    pub(in crate::replica) fn begin_withdrawal(&mut self) {
         if self.leases.needs_withdrawal() {
             self.withdraw_records();
         }
@@ -258,7 +258,7 @@ impl<F> Replica<F> {
     }
 
     /// Handles the withdrawals among these proposals, which were applied or have timed out.
-    pub(in crate::replication::replica) fn end_withdrawal(&mut self, proposals: &[u64], is_applied: bool) {
+    pub(in crate::replica) fn end_withdrawal(&mut self, proposals: &[u64], is_applied: bool) {
         let mut has_withdrawal = false;
         for seq in proposals {
             if let Some(leases) = self.leases.withdrawals.remove(seq) {
@@ -272,7 +272,7 @@ impl<F> Replica<F> {
     }
 
     /// After a leader change, returns the renewals that wait for a withdrawal to their callers, which try the next leader.
-    pub(in crate::replication::replica) fn abandon_withdrawal(&mut self) {
+    pub(in crate::replica) fn abandon_withdrawal(&mut self) {
         self.leases.withdrawals.clear();
         self.retry_recorded_renewals();
     }

@@ -12,9 +12,9 @@
 use std::task::{Poll, ready};
 
 use super::{Addition, Step};
-use crate::replication::replica::change::PendingConfChange;
-use crate::replication::replica::request::conflict;
-use crate::replication::replica::{LeaderError, LeaderReply, NewMember, Replica};
+use crate::replica::change::PendingConfChange;
+use crate::replica::request::conflict;
+use crate::replica::{LeaderError, LeaderReply, NewMember, Replica};
 use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
 use crate::state::outcome::ConflictCode;
 

@@ -3,13 +3,13 @@
 use std::ops::{Bound, ControlFlow};
 
 use super::Batch;
+use crate::kv_store::{KvStore, Order, Table};
 use crate::state::error::StateError;
 use crate::state::log::outcome::{CommandError, Success};
 use crate::state::mvcc::key::{row_key, split_row_key};
 use crate::state::mvcc::row::Row;
 use crate::state::mvcc::txn::Stop;
 use crate::state::tables::meta::MetaRecord;
-use crate::storage::store::{KvStore, Order, Table};
 
 impl Batch<'_> {
     pub(super) fn compact(&mut self, revision: u64) -> Result<Success, Stop> {

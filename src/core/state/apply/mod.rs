@@ -31,7 +31,7 @@ use super::mvcc::row::{Origin, RowEvent, Version};
 use super::mvcc::txn::{Stop, response_size};
 use super::tables::lease::{MAX_ATOMIC_KEYS, STEP_KEYS};
 use super::tables::session::SequenceStatus;
-use crate::storage::store::{KvStore, Table, WriteBatch};
+use crate::kv_store::{KvStore, Table, WriteBatch};
 
 /// The output of a finished [`Batch`].
 #[derive(Default)]

@@ -2,7 +2,9 @@
 
 use super::{Auth, ROLE, USER};
 use crate::state::log::auth_command::CallerId;
-use crate::telemetry::AUDIT_TARGET;
+
+/// Target of audit events: rejected requests, administrative requests, and changes of users, roles and tokens.
+pub const AUDIT_TARGET: &str = "metcd::audit";
 
 /// A change of a user, role or token, or of the authentication status.
 #[derive(Debug, Clone, PartialEq, Eq)]

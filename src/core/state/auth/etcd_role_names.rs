@@ -8,12 +8,12 @@ use crate::state::log::needs::BuiltIn;
 const PREFIX: &str = "etcd-";
 
 /// Returns whether a role with this name is stored under another name.
-pub(crate) fn is_renamed(name: &str) -> bool {
+pub fn is_renamed(name: &str) -> bool {
     BuiltIn::named(name.trim_start_matches(PREFIX)).is_some_and(|role| role != BuiltIn::Root)
 }
 
 /// Returns the name under which a new role is stored.
-pub(crate) fn stored(name: &str) -> String {
+pub fn stored(name: &str) -> String {
     if is_renamed(name) {
         format!("{PREFIX}{name}")
     } else {
@@ -22,12 +22,12 @@ pub(crate) fn stored(name: &str) -> String {
 }
 
 /// Returns the name of a stored role in etcd. It is the same for a built-in role and for the role that replaces it.
-pub(crate) fn in_etcd(stored: &str) -> &str {
+pub fn in_etcd(stored: &str) -> &str {
     stored.strip_prefix(PREFIX).filter(|name| is_renamed(name)).unwrap_or(stored)
 }
 
 /// Returns the sorted names of stored roles in etcd.
-pub(crate) fn shown(stored: &[String]) -> Vec<String> {
+pub fn shown(stored: &[String]) -> Vec<String> {
     let mut names: Vec<String> = stored.iter().map(|stored| in_etcd(stored).to_owned()).collect();
     names.sort_unstable();
     names.dedup();

@@ -15,7 +15,7 @@ mod audit;
 mod authorize;
 mod change;
 mod credentials;
-pub(crate) mod etcd_role_names;
+pub mod etcd_role_names;
 mod permissions;
 pub mod reader;
 pub mod share;
@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use prost::Message;
 
 pub use self::accounts::{Account, Accounts, Password, is_bcrypt};
-pub use self::audit::AccountChange;
+pub use self::audit::{AUDIT_TARGET, AccountChange};
 pub(super) use self::change::Moment;
 pub use self::credentials::{Credentials, first_token, hash_of, hash_of_first_token, local_token_text, new_secret, token_text};
 pub(super) use self::permissions::Reach;
@@ -40,7 +40,7 @@ use super::log::level::decode_whole;
 use super::log::needs::BuiltIn;
 pub use super::log::{auth_command as command, needs};
 use super::work;
-use crate::storage::store::{KvStore, Table, WriteBatch};
+use crate::kv_store::{KvStore, Table, WriteBatch};
 
 /// The user whose roles apply to requests without credentials.
 pub const ANONYMOUS: &str = "anonymous";

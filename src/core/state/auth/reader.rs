@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::authorize::Principal;
 use super::credentials::Proof;
 use super::{Credentials, RoleRecord, TokenRecord, User};
+use crate::kv_store::Table;
 use crate::state::log::auth_command::{CallerId, Permission, PermissionType};
 use crate::state::log::auth_outcome::AuthError;
 use crate::state::log::command::KeySpan;
@@ -13,7 +14,6 @@ use crate::state::log::outcome::CommandError;
 use crate::state::read::reader::StateReader;
 use crate::state::tables::idempotency::{is_answer_to, own_key};
 use crate::state::work;
-use crate::storage::store::Table;
 
 /// A user, without its password hash.
 #[derive(Debug, Clone, PartialEq)]
@@ -171,7 +171,7 @@ impl StateReader {
     }
 
     /// Returns whether a role was created. A built-in role exists without that.
-    pub(crate) fn is_role_defined(&self, name: &str) -> bool {
+    pub fn is_role_defined(&self, name: &str) -> bool {
         self.shared.with(|published| published.auth.roles.contains_key(name))
     }
 

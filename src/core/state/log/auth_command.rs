@@ -28,7 +28,7 @@ impl CallerId {
     }
 
     /// Returns whether a client certificate authenticated the user. Requires feature level 3.
-    pub fn is_certificate(&self) -> bool {
+    pub(crate) fn is_certificate(&self) -> bool {
         self.user != 0 && self.token == 0
     }
 }

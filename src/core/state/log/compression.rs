@@ -102,7 +102,7 @@ fn compress_value(value: &[u8]) -> Option<Bytes> {
 }
 
 /// Returns the smallest size that a value can have in the log and in the memory store.
-pub(crate) fn min_stored_len(value: &[u8]) -> usize {
+pub fn min_stored_len(value: &[u8]) -> usize {
     if value.len() < MIN_BYTES || looks_random(value) {
         return value.len();
     }

@@ -354,7 +354,7 @@ fn of_permission(permission @ Permission { access: _, span: _ }: &Permission) ->
 }
 
 /// Returns the lowest level that supports a membership change.
-pub fn level_of_change(change: &MembershipChange) -> u32 {
+pub(crate) fn level_of_change(change: &MembershipChange) -> u32 {
     let MembershipChange {
         proposer: _,
         boot: _,

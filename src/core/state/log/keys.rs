@@ -49,7 +49,7 @@ impl KeySpan {
 
     /// Returns whether both ranges contain the same keys. Keys are never empty, so an empty start equals the smallest key, with which
     /// etcdctl starts "all keys".
-    pub(crate) fn has_same_keys(&self, other: &KeySpan) -> bool {
+    pub fn has_same_keys(&self, other: &KeySpan) -> bool {
         let is_smallest = |start: &[u8]| matches!(start, [] | [0]);
         self.end == other.end && (self.start == other.start || is_smallest(&self.start) && is_smallest(&other.start))
     }

@@ -13,13 +13,13 @@ use prost::Message;
 /// The level of the first release. Each member supports it.
 pub const FIRST: u32 = 1;
 /// The level of the later builds of release 0.1.0.
-pub const SECOND: u32 = 2;
+pub(crate) const SECOND: u32 = 2;
 /// The level of release 0.2.0.
 pub const THIRD: u32 = 3;
 /// The level of release 0.3.0.
 pub const FOURTH: u32 = 4;
 /// The level of releases 0.4.0 and 0.5.0.
-pub const FIFTH: u32 = 5;
+pub(crate) const FIFTH: u32 = 5;
 
 // ---- stored data
 //
@@ -27,7 +27,7 @@ pub const FIFTH: u32 = 5;
 // opens the data and replays the backups of all earlier releases.
 
 /// Users, roles and tokens. Commands carry their caller.
-pub(crate) const USERS: u32 = SECOND;
+pub const USERS: u32 = SECOND;
 /// The options of puts, deletes and transactions that etcd's API needs, such as nested transactions.
 pub(crate) const EXTENDED_OPERATIONS: u32 = SECOND;
 /// The command that skips revisions.
@@ -40,7 +40,7 @@ pub(crate) const EXTENDED_META_RECORD: u32 = SECOND;
 pub(crate) const EXTENDED_SESSION_RESULTS: u32 = SECOND;
 
 /// Users can have a bcrypt hash.
-pub(crate) const BCRYPT_HASHES: u32 = THIRD;
+pub const BCRYPT_HASHES: u32 = THIRD;
 /// A client certificate identifies a caller, and counts as the credentials of an administrator.
 pub(crate) const CLIENT_CERTIFICATES: u32 = THIRD;
 /// A token ends with the credentials that created it.
@@ -52,7 +52,7 @@ pub(crate) const RETRIES_AFTER_AUTH_DISABLE: u32 = THIRD;
 /// Results below the low-water mark are deleted from their session block.
 pub(crate) const TRIMMED_SESSION_BLOCKS: u32 = THIRD;
 /// Member records and data directories mark a witness.
-pub(crate) const WITNESSES: u32 = THIRD;
+pub const WITNESSES: u32 = THIRD;
 
 /// Large values are compressed in commands and revision rows.
 pub(crate) const COMPRESSED_VALUES: u32 = FOURTH;
@@ -61,7 +61,7 @@ pub(crate) const EARLY_TOKEN_RENEWAL: u32 = FOURTH;
 /// Quotas per prefix.
 pub(crate) const QUOTAS: u32 = FOURTH;
 /// Large leases are deleted in steps.
-pub(crate) const STEPWISE_LEASE_DELETION: u32 = FOURTH;
+pub const STEPWISE_LEASE_DELETION: u32 = FOURTH;
 /// The first failing operation of a transaction decides its error.
 pub(crate) const ORDERED_TXN_CHECKS: u32 = FOURTH;
 /// The effort of a transaction and the sum of its range deletes are limited.
@@ -70,7 +70,7 @@ pub(crate) const TXN_TOTAL_LIMITS: u32 = FOURTH;
 /// A client session has one idempotency record.
 pub(crate) const CLIENT_SESSIONS: u32 = FIFTH;
 /// The counters of lease IDs, and after a restore of token IDs, depend on the cluster ID.
-pub(crate) const CLUSTER_SPECIFIC_IDS: u32 = FIFTH;
+pub const CLUSTER_SPECIFIC_IDS: u32 = FIFTH;
 /// The time samples of the history have no gaps.
 pub(crate) const COMPLETE_TIME_SAMPLES: u32 = FIFTH;
 /// The size of a restored store without history is corrected.
@@ -85,10 +85,10 @@ pub(crate) const RECORDED_LEASE_EXPIRY: u32 = FIFTH;
 /// Members can connect to `https` peer URLs.
 pub(crate) const TLS_PEERS: u32 = SECOND;
 /// A member continues the installation of a snapshot after a crash.
-pub(crate) const RESUMABLE_INSTALLATION: u32 = FOURTH;
+pub const RESUMABLE_INSTALLATION: u32 = FOURTH;
 /// The first revision after the restore of a restored cluster does not get ahead of the clock. A late member derives the same revision
 /// from the level of the founding.
-pub(crate) const CLOCK_ALIGNED_RESTORE: u32 = FIFTH;
+pub const CLOCK_ALIGNED_RESTORE: u32 = FIFTH;
 
 /// A command needs a higher level than the cluster has. It was not proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -9,7 +9,7 @@ mod keys;
 pub mod level;
 pub mod needs;
 pub mod outcome;
-pub mod probe;
+pub(crate) mod probe;
 pub(super) mod record;
 pub(super) mod run;
 

@@ -29,11 +29,11 @@ fn commands(entry: &Entry) -> MergedCommands {
 }
 
 /// Returns the authentication commands of an entry.
-pub fn auth_commands(entry: &Entry) -> Vec<AuthCommand> {
+pub(crate) fn auth_commands(entry: &Entry) -> Vec<AuthCommand> {
     commands(entry).auth
 }
 
 /// Whether a command of the entry sets the peer URL of a member.
-pub fn sets_peer_url(entry: &Entry) -> bool {
+pub(crate) fn sets_peer_url(entry: &Entry) -> bool {
     commands(entry).members.iter().any(|update| update.peer_url.is_some())
 }

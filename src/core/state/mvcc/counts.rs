@@ -16,11 +16,11 @@ use super::blocks::{Block, BlockPosition, Blocks, Inner, KeyCountDelta, MAX_KEYS
 use super::key::{IndexSpan, unescape};
 use super::kv::{self, AsOf, SkipsEmptyBlocks};
 use super::rows;
+use crate::kv_store::{KvStore, Table, WriteBatch};
 use crate::state::error::StateError;
 use crate::state::log::command::KeySpan;
 use crate::state::log::level::decode_whole;
 use crate::state::tables::meta::MetaRecord;
-use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Key of the checkpoint in [`Table::Meta`].
 const KEY: &[u8] = b"counts";

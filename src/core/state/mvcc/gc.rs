@@ -11,9 +11,9 @@ use super::key::{ROW_KEY_LEN, descending, escaped, row_key, split_row_key};
 use super::kv::{break_if, version_of};
 use super::row::Row;
 use super::rows::corrupt_row;
+use crate::kv_store::{KvStore, Order, Table, WriteBatch};
 use crate::state::error::StateError;
 use crate::state::tables::try_scan;
-use crate::storage::store::{KvStore, Order, Table, WriteBatch};
 
 /// Key of the cursor in [`Table::Meta`]. Local, not replicated. Snapshots carry a cursor with no pending work.
 pub(in crate::state) const CURSOR_KEY: &[u8] = b"garbage";

@@ -1,10 +1,10 @@
 //! Key encoding of the index and revision tables.
 //!
 //! *Invariants*
-//! - [`Table::Index`](crate::storage::store::Table::Index) is ordered by (user key, revision descending). The versions of a key are
+//! - [`Table::Index`](crate::kv_store::Table::Index) is ordered by (user key, revision descending). The versions of a key are
 //!   adjacent, so one forward seek finds the newest version at or below a revision.
 //! - A zero byte in a user key is escaped as `00 FF` and the key is terminated by `00 01`, so no escaped key is a prefix of another.
-//! - [`Table::Revision`](crate::storage::store::Table::Revision) is ordered chronologically by (revision, position), big endian.
+//! - [`Table::Revision`](crate::kv_store::Table::Revision) is ordered chronologically by (revision, position), big endian.
 
 use std::ops::Bound;
 

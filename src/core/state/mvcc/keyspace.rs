@@ -12,11 +12,11 @@ use super::counts::Counts;
 use super::key::IndexSpan;
 use super::kv::{self, AsOf, Hit};
 use super::row::{Version, is_compressed, key_value, missing_row, share};
+use crate::kv_store::{KvStore, StoreError};
 use crate::state::error::StateError;
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy};
 use crate::state::log::outcome::KeyValue;
 use crate::state::work;
-use crate::storage::store::{KvStore, StoreError};
 
 /// Keys per step of a full scan.
 pub(in crate::state) const STEP: usize = 1000;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::blocks::ScanSkip;
 use super::key::{IndexSpan, REVISION_LEN, as_bound, descending, escaped, last_of, push_escaped, row_key, split_index_key, unescape};
 use super::row::Version;
+use crate::kv_store::{ATOMIC_SCAN_RECORDS, KvStore, Order, Table};
 use crate::state::error::StateError;
-use crate::storage::store::{ATOMIC_SCAN_RECORDS, KvStore, Order, Table};
 
 /// Maximum records per store scan. Bounds the time for which an engine lock is held.
 const STEP: usize = 1000;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::key::{ROW_KEY_LEN, row_key, split_row_key};
 use super::kv::{break_if, row_of};
 use super::row::{Row, Version, missing_row};
+use crate::kv_store::{KvStore, Order, Table};
 use crate::state::error::StateError;
-use crate::storage::store::{KvStore, Order, Table};
 
 /// Limits per store scan. They bound the time for which an engine lock is held.
 const STEP_ROWS: usize = 1000;

@@ -14,9 +14,9 @@ use crate::state::log::compression::Stored;
 use crate::state::log::outcome::{CommandError, TxnResponse};
 
 /// Limit of a get without an explicit limit. Equal to the default of a list request.
-pub(crate) const DEFAULT_GET_LIMIT: u64 = 1000;
+pub const DEFAULT_GET_LIMIT: u64 = 1000;
 /// Estimated response overhead per key, for metadata and framing.
-pub(crate) const RESPONSE_OVERHEAD: u64 = 64;
+pub const RESPONSE_OVERHEAD: u64 = 64;
 /// Minimum effort that a transaction may take in apply. The unit is the effort to count one key. Apply enforces these three constants, so a
 /// change needs a new feature level.
 const MIN_EFFORT: u64 = 1_000_000;

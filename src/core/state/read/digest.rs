@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use super::reader::{Pin, StateReader};
+use crate::kv_store::{Order, Table};
 use crate::state::error::{ReadError, StateError};
 use crate::state::mvcc::key::{IndexSpan, escaped, last_of};
 use crate::state::mvcc::row::{Row, missing_row};
 use crate::state::mvcc::{kv, rows};
 use crate::state::tables::try_scan;
-use crate::storage::store::{Order, Table};
 
 /// Minimum row budget for the incremental computation.
 const FEW: u64 = 1000;
@@ -69,7 +69,7 @@ impl StateReader {
 
     /// Returns whether the store has the end of a snapshot: the index, and then a row for each of its versions. No write may be in progress.
     /// The result is `false` if `proceed` ends the check.
-    pub(crate) fn has_whole_history(&self, proceed: &mut dyn FnMut() -> bool) -> Result<bool, StateError> {
+    pub fn has_whole_history(&self, proceed: &mut dyn FnMut() -> bool) -> Result<bool, StateError> {
         const VERSIONS_AT_ONCE: usize = 1000;
         let store = &*self.shared.store;
         let mut last_key: Option<Vec<u8>> = None;

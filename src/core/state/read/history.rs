@@ -4,6 +4,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use super::reader::StateReader;
+use crate::kv_store::{Order, Table};
 use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::KeySpan;
 use crate::state::mvcc::key::{descending, escaped, last_of, row_key, split_row_key};
@@ -13,7 +14,6 @@ use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::shared::Pin;
 use crate::state::tables::try_scan;
 use crate::state::watch::{PrevValues, RevisionEvents, Shareable, WatchFilter};
-use crate::storage::store::{Order, Table};
 
 /// Maximum rows per store scan. Bounds the time for which an engine lock is held.
 const STEP_ROWS: usize = 1000;

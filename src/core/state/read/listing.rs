@@ -16,14 +16,14 @@ use crate::state::mvcc::kv::{self, Hit, break_if, corrupt_index};
 use crate::state::mvcc::row::Version;
 
 /// The properties of a key-value that determine its encoded size.
-pub(crate) struct KeyShape {
-    pub(crate) key_len: u64,
+pub struct KeyShape {
+    pub key_len: u64,
     /// 0 if the query omits values.
-    pub(crate) value_len: u64,
-    pub(crate) create_revision: u64,
-    pub(crate) mod_revision: u64,
-    pub(crate) version: u64,
-    pub(crate) lease: u64,
+    pub value_len: u64,
+    pub create_revision: u64,
+    pub mod_revision: u64,
+    pub version: u64,
+    pub lease: u64,
 }
 
 impl KeyShape {
@@ -44,15 +44,15 @@ impl KeyShape {
 }
 
 /// Returns the size of a key-value in the encoding of a response.
-pub(crate) type EncodedLen = fn(&KeyShape) -> u64;
+pub type EncodedLen = fn(&KeyShape) -> u64;
 
 /// Limits of the keys that a listing keeps. It reads the other keys from the index again. A sorted or filtered listing keeps all keys.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct KeptKeys {
+pub struct KeptKeys {
     /// All keys of a page with at most this memory are kept.
-    pub(crate) page_bytes: u64,
+    pub page_bytes: u64,
     /// Further keys are kept until the keys have this memory.
-    pub(crate) key_bytes: u64,
+    pub key_bytes: u64,
 }
 
 impl KeptKeys {
@@ -64,17 +64,17 @@ impl KeptKeys {
 
 /// The result of a [`RangeQuery`] without its key-values. See [`RangePage`] for the common fields.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct RangeSummary {
-    pub(crate) revision: u64,
-    pub(crate) count: u64,
-    pub(crate) more: bool,
-    pub(crate) is_cut: bool,
+pub struct RangeSummary {
+    pub revision: u64,
+    pub count: u64,
+    pub more: bool,
+    pub is_cut: bool,
     /// Empty if the result is empty.
-    pub(crate) last_key: Vec<u8>,
+    pub last_key: Vec<u8>,
     /// The estimated memory of all key-values.
-    pub(crate) memory: u64,
+    pub memory: u64,
     /// The sum of [`EncodedLen`].
-    pub(crate) encoded_len: u64,
+    pub encoded_len: u64,
     keys: usize,
     /// The size that `max_bytes` limits.
     bytes: u64,
@@ -102,8 +102,8 @@ impl RangeSummary {
 }
 
 /// The keys of a range read that have not been loaded.
-pub(crate) struct Listing {
-    pub(crate) summary: RangeSummary,
+pub struct Listing {
+    pub summary: RangeSummary,
     /// Its `after` is the last key that was in `hits`.
     query: RangeQuery,
     /// The next keys.
@@ -123,7 +123,7 @@ impl StateReader {
     }
 
     /// Estimates the memory of the result of a query, and of the selection of its keys. It uses the first keys of the index.
-    pub(crate) fn memory_of(&self, query: &RangeQuery) -> Result<(u64, u64), ReadError> {
+    pub fn memory_of(&self, query: &RangeQuery) -> Result<(u64, u64), ReadError> {
         let mut walk = query.clone();
         walk.with_count = true;
         // A sort collects twice its limit before it discards keys.
@@ -141,7 +141,7 @@ impl StateReader {
     }
 
     /// Finds the keys of a query at the revision of `pin`.
-    pub(crate) fn list(&self, query: &RangeQuery, pin: &Pin, kept: KeptKeys, encoded_len: EncodedLen) -> Result<Listing, ReadError> {
+    pub fn list(&self, query: &RangeQuery, pin: &Pin, kept: KeptKeys, encoded_len: EncodedLen) -> Result<Listing, ReadError> {
         let mut listing = Listing {
             summary: RangeSummary {
                 revision: pin.revision,
@@ -239,12 +239,12 @@ impl Listing {
     }
 
     /// Returns the memory of the kept keys.
-    pub(crate) fn key_bytes(&self) -> u64 {
+    pub fn key_bytes(&self) -> u64 {
         self.key_bytes
     }
 
     /// Releases the kept keys, if the index can provide them again in the same order.
-    pub(crate) fn forget_keys(&mut self) {
+    pub fn forget_keys(&mut self) {
         let Some(first) = self.hits.front().filter(|_| is_in_index_order(&self.query)).cloned() else {
             return;
         };
@@ -254,12 +254,12 @@ impl Listing {
         self.hits = [first].into();
     }
 
-    pub(crate) fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         self.hits.is_empty() && self.unlisted == 0
     }
 
     /// Loads the page of a listing that has kept all its keys. See [`StateReader::range_if`] for `admit`.
-    pub(crate) fn into_page(self, reader: &StateReader, pin: &Pin, admit: &mut dyn FnMut(u64) -> bool) -> Result<RangePage, ReadError> {
+    pub fn into_page(self, reader: &StateReader, pin: &Pin, admit: &mut dyn FnMut(u64) -> bool) -> Result<RangePage, ReadError> {
         let hits = if admit(self.summary.memory) { self.hits.into() } else { Vec::new() };
         let kvs = reader.load(hits, self.query.keys_only);
         pin.check()?;
@@ -274,12 +274,7 @@ impl Listing {
 
     /// Loads the next keys that fit into `bytes`, at least one. If `admit` returns `false`, it loads none. Fails if the revision is neither
     /// retained nor pinned. A failure changes nothing, so the listing can continue after the installation of a snapshot.
-    pub(crate) fn load_chunk(
-        &mut self,
-        reader: &StateReader,
-        bytes: u64,
-        admit: &mut dyn FnMut(u64) -> bool,
-    ) -> Result<Vec<KeyValue>, ReadError> {
+    pub fn load_chunk(&mut self, reader: &StateReader, bytes: u64, admit: &mut dyn FnMut(u64) -> bool) -> Result<Vec<KeyValue>, ReadError> {
         let pin = reader.pin(Some(self.summary.revision))?;
         if self.hits.is_empty() && self.unlisted > 0 {
             let hits = self.next_hits(reader, bytes);

@@ -3,7 +3,7 @@
 mod digest;
 pub mod folders;
 pub mod history;
-pub(crate) mod listing;
+pub mod listing;
 pub mod quota;
 mod range;
 pub mod reader;

@@ -142,7 +142,7 @@ impl Growth {
     }
 
     /// Returns the bytes of a counter after the command.
-    pub(crate) fn needed_bytes(&self, counter: &Counter, usage: &QuotaUsage) -> u64 {
+    pub fn needed_bytes(&self, counter: &Counter, usage: &QuotaUsage) -> u64 {
         usage.used.get(counter).copied().unwrap_or(0) + self.added.get(counter).map_or(0, |added| added.bytes)
     }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::quota::dead_bytes_at;
 pub use super::range::{RangePage, RangeQuery};
+use crate::kv_store::Table;
 pub use crate::state::error::ReadError;
 use crate::state::log::LogPosition;
 use crate::state::log::auth_command::CallerId;
@@ -19,7 +20,6 @@ use crate::state::tables::divergence::Reports;
 use crate::state::tables::idempotency::{SessionWrite, own_key};
 pub use crate::state::tables::lease::LeaseInfo;
 use crate::state::watch::{WatchFilter, Watcher};
-use crate::storage::store::Table;
 
 /// Status of an ID in the member table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub enum Admission {
 pub struct StateReader {
     pub(in crate::state) shared: Arc<StateShared>,
     /// A sorted or filtered read of this handle fails if its keys need more memory.
-    pub(crate) max_selected_bytes: u64,
+    pub max_selected_bytes: u64,
 }
 
 impl std::fmt::Debug for StateReader {
@@ -108,12 +108,12 @@ impl StateReader {
     }
 
     /// Waits until local garbage collection has reached `revision`, or the oldest pinned revision if that is lower.
-    pub(crate) async fn wait_collected_up_to_pins(&self, revision: u64) {
+    pub async fn wait_collected_up_to_pins(&self, revision: u64) {
         self.wait_collected(revision.min(self.shared.garbage_limit())).await;
     }
 
     /// Returns whether local garbage collection has reached the compacted revision.
-    pub(crate) fn is_collected(&self) -> bool {
+    pub fn is_collected(&self) -> bool {
         *self.shared.collected.borrow() >= self.shared.compacted_revision()
     }
 
@@ -317,14 +317,9 @@ impl StateReader {
     }
 
     /// The part of [`logical_bytes`](Self::logical_bytes) that no compaction can delete.
-    pub(crate) fn live_bytes(&self) -> u64 {
+    pub fn live_bytes(&self) -> u64 {
         self.shared
             .with(|published| published.meta.written_bytes.saturating_sub(published.meta.dead_bytes))
-    }
-
-    /// Returns the latest sample: cluster time in milliseconds and the revision at that time.
-    pub fn last_sample(&self) -> Option<(u64, u64)> {
-        self.shared.with(|published| published.samples.last())
     }
 
     /// Returns the newest revision sampled at or before cluster time `stamp_ms`, if any. Compacting at this revision retains all history
@@ -372,7 +367,7 @@ impl StateReader {
     }
 
     /// Returns the logical size of the compacted history that only became obsolete after a pinned revision.
-    pub(crate) fn bytes_retained_by(&self, pin: &Pin) -> u64 {
+    pub fn bytes_retained_by(&self, pin: &Pin) -> u64 {
         if self.compacted_revision() <= pin.revision {
             return 0;
         }
@@ -384,12 +379,12 @@ impl StateReader {
     }
 
     /// Returns the logical size of all history that was ever compacted.
-    pub(crate) fn compacted_bytes(&self) -> u64 {
+    pub fn compacted_bytes(&self) -> u64 {
         self.shared.with(|published| published.meta.forgotten_bytes)
     }
 
     /// Whether the engine has reported corruption or an I/O error to a reader.
-    pub(crate) fn has_failed_read(&self) -> bool {
+    pub fn has_failed_read(&self) -> bool {
         self.shared.monitor.has_failed()
     }
 

@@ -7,6 +7,7 @@ use std::collections::BinaryHeap;
 use std::ops::{Bound, ControlFlow};
 
 use super::reader::{Pin, StateReader};
+use crate::kv_store::{Order, Table};
 use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::KeySpan;
 use crate::state::mvcc::key::{IndexSpan, as_bound, split_index_key, unescape};
@@ -14,8 +15,6 @@ use crate::state::mvcc::kv::corrupt_index;
 use crate::state::mvcc::row::Version;
 use crate::state::shared::Published;
 use crate::state::tables::try_scan;
-use crate::storage::store::{Order, Table};
-pub use crate::v1::usage::UsageQuery;
 
 /// Maximum records per store scan. Bounds the time for which an engine lock is held.
 const STEP: usize = 1000;
@@ -60,6 +59,19 @@ pub struct UsageEntry {
     pub is_key: bool,
     /// For a prefix, the sum of all its levels.
     pub amount: Amount,
+}
+
+/// Selects and groups the keys of a [`Usage`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UsageQuery {
+    /// Only keys with this prefix count.
+    pub prefix: Vec<u8>,
+    /// Ends the name of a level.
+    pub delimiter: Vec<u8>,
+    /// Number of levels below the prefix.
+    pub depth: usize,
+    /// Maximum number of entries.
+    pub limit: usize,
 }
 
 /// The result of a [`UsageQuery`].

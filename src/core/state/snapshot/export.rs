@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::view::{Record, SnapshotView};
+use crate::kv_store::Table;
 use crate::state::auth::Accounts;
 use crate::state::error::StateError;
 use crate::state::log::level::decode_whole;
@@ -12,7 +13,6 @@ use crate::state::mvcc::row::{Row, key_value, original_size, share};
 use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::tables::lease::LeaseInfo;
 use crate::state::tables::meta::{META_KEY, MetaRecord};
-use crate::storage::store::Table;
 
 /// One version of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct HistoryEntry {
 
 impl Record {
     /// Returns the version in a record of the history, with the time of the change. A deletion has the `version` 0.
-    pub(crate) fn into_change(self) -> Result<Option<(KeyValue, Option<u64>)>, StateError> {
+    pub fn into_change(self) -> Result<Option<(KeyValue, Option<u64>)>, StateError> {
         if self.table != Table::Revision {
             return Ok(None);
         }
@@ -37,7 +37,7 @@ impl Record {
     }
 
     /// Returns whether this is the meta record of a witness.
-    pub(crate) fn is_of_witness(&self) -> bool {
+    pub fn is_of_witness(&self) -> bool {
         self.table == Table::Meta && self.key == META_KEY && decode_whole(&self.value).is_some_and(|meta: MetaRecord| meta.witness)
     }
 }

@@ -11,6 +11,7 @@ use bytes::{Buf as _, BufMut as _};
 
 use super::export::HistoryEntry;
 use super::view::Record;
+use crate::kv_store::{MemoryStore, Table};
 use crate::state::State;
 use crate::state::apply::Gathered;
 use crate::state::auth::{Accounts, Auth, AuthError};
@@ -20,7 +21,6 @@ use crate::state::log::compression::Stored;
 use crate::state::log::level::BCRYPT_HASHES;
 use crate::state::mvcc::key::{descending, escaped, row_key, split_index_key, unescape};
 use crate::state::mvcc::row::{Origin, Version};
-use crate::storage::store::{MemoryStore, Table};
 
 /// The reason why imported content does not form a state.
 #[derive(Debug, thiserror::Error)]

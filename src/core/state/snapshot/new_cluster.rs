@@ -6,6 +6,7 @@ use std::ops::{Bound, ControlFlow};
 use prost::Message as _;
 
 use super::view::Record;
+use crate::kv_store::{KvStore, Order, Table, WriteBatch};
 use crate::state::State;
 use crate::state::apply::Gathered;
 use crate::state::error::StateError;
@@ -16,7 +17,6 @@ use crate::state::mvcc::key::{split_index_key, split_row_key};
 use crate::state::mvcc::row::Version;
 use crate::state::tables::member::Members;
 use crate::state::tables::meta::{ConfRecord, META_KEY, MetaRecord};
-use crate::storage::store::{KvStore, Order, Table, WriteBatch};
 
 impl State {
     /// Converts this state to a new cluster with the given initial members, and discards the old members and their sessions. The revision

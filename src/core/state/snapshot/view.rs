@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use prost::Message;
 
+use crate::kv_store::{Op, Order, Table, WriteBatch};
 use crate::state::core::Core;
 use crate::state::error::StateError;
 use crate::state::log::{LogPosition, level};
@@ -24,12 +25,11 @@ use crate::state::tables::migrate::{self, TABLES_KEY};
 use crate::state::tables::quota::QUOTAS_KEY;
 use crate::state::tables::samples::SAMPLES_KEY;
 use crate::state::tables::try_scan;
-use crate::storage::store::{Op, Order, Table, WriteBatch};
 
 /// Maximum records per store scan.
 const STEP: usize = 1000;
 
-/// A snapshot record, passed to [`KvStore::write`](crate::storage::store::KvStore::write) on installation.
+/// A snapshot record, passed to [`KvStore::write`](crate::kv_store::KvStore::write) on installation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     pub table: Table,

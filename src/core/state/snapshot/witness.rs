@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::view::SnapshotView;
+use crate::kv_store::MemoryStore;
 use crate::state::State;
 use crate::state::apply::Gathered;
 use crate::state::error::StateError;
 use crate::state::read::reader::StateReader;
 use crate::state::tables::member::Members;
 use crate::state::tables::meta::MetaRecord;
-use crate::storage::store::MemoryStore;
 
 impl StateReader {
     /// Returns the part of the current state that a witness stores.

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
+use crate::kv_store::{KvStore, Table, WriteBatch};
 use crate::state::error::StateError;
 use crate::state::log::command::HashReport;
 use crate::state::log::level::decode_whole;
-use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Members report their hash at applied indexes that are multiples of this interval.
 pub const HASH_REPORT_INTERVAL: u64 = 10_000;

@@ -14,6 +14,7 @@ use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::meta::MetaRecord;
+use crate::kv_store::{KvStore, Table, WriteBatch};
 use crate::state::auth::share::Tier;
 use crate::state::error::StateError;
 use crate::state::log::auth_command::CallerId;
@@ -21,7 +22,6 @@ use crate::state::log::command::Idempotency;
 use crate::state::log::level::{CLIENT_SESSIONS, decode_whole};
 use crate::state::log::outcome::{CommandError, CommandResult};
 use crate::state::log::record::OutcomeRecord;
-use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Stands in for the user ID of requests with an `admin-token`.
 const LOCAL_NAMESPACE: u64 = u64::MAX;

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use prost::Message;
 
+use crate::kv_store::{KvStore, Table, WriteBatch};
 use crate::state::auth::Reach;
 use crate::state::error::StateError;
 use crate::state::log::level::decode_whole;
 use crate::state::work;
-use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Number of keys up to which a lease is deleted in one revision. From feature level 4, a larger lease is deleted in steps, so that other
 /// commands can run in between. Apply enforces both constants, so a change needs a new feature level.
@@ -45,7 +45,7 @@ pub enum LeaseChange {
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(in crate::state) struct Lease {
     #[prost(uint64, tag = "1")]
-    pub(in crate::state) ttl_ms: u64,
+    pub ttl_ms: u64,
     /// The lease belongs to a single key (`?ttl=`) and is deleted with it.
     #[prost(bool, tag = "2")]
     pub(in crate::state) is_owned: bool,

@@ -13,11 +13,11 @@ use prost::Message;
 use raft::eraftpb::{ConfChangeType, ConfChangeV2};
 
 use super::meta::{ConfRecord, MetaRecord};
+use crate::kv_store::{KvStore, Table, WriteBatch};
 use crate::state::error::StateError;
 use crate::state::log::command::{MemberRecord, MemberRole, MemberUpdate, MembershipChange};
 use crate::state::log::level::decode_whole;
 use crate::state::log::outcome::{CommandError, ConflictCode};
-use crate::storage::store::{KvStore, Table, WriteBatch};
 
 const PRESENT: u8 = 1;
 const REMOVED: u8 = 2;

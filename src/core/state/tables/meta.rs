@@ -3,12 +3,14 @@
 use prost::Message;
 use raft::eraftpb::ConfState;
 
+use crate::kv_store::{KvStore, Table, WriteBatch};
 use crate::state::auth::AuthMeta;
 use crate::state::error::StateError;
 use crate::state::log::command::{MemberRecord, MemberRole};
 use crate::state::log::level::{EXTENDED_META_RECORD, FIRST, decode_whole};
-use crate::storage::store::{KvStore, Table, WriteBatch};
-use crate::v1::ASSIGNED_LEASE_IDS;
+
+/// The range of assigned lease IDs. The client has the same constant, with its reasons.
+pub const ASSIGNED_LEASE_IDS: std::ops::Range<u64> = 1_000_000_000_000..100_000_000_000_000;
 
 /// Key of [`MetaRecord`] in [`Table::Meta`].
 pub(in crate::state) const META_KEY: &[u8] = b"state";
@@ -289,7 +291,7 @@ impl From<&ConfRecord> for ConfState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::store::MemoryStore;
+    use crate::kv_store::MemoryStore;
 
     #[test]
     fn fields_of_a_level_are_absent_until_the_cluster_reaches_it() {

@@ -6,8 +6,8 @@
 //!
 //! *Invariant*: a step and its marker are one atomic batch.
 
+use crate::kv_store::{KvStore, Table, WriteBatch};
 use crate::state::error::StateError;
-use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Key of the marker in [`Table::Meta`]: the level of the tables, 4 bytes big endian. Absent means level 1.
 pub(in crate::state) const TABLES_KEY: &[u8] = b"tables";
@@ -50,10 +50,9 @@ fn decode(mark: &[u8]) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use std::ops::{Bound, ControlFlow};
-
     use super::*;
-    use crate::storage::store::{MemoryStore, Order};
+    use crate::kv_store::{MemoryStore, Order};
+    use std::ops::{Bound, ControlFlow};
 
     /// An example: level 2 writes each lease's record with one more byte.
     const LONGER_LEASES: &[Step] = &[(2, |store, batch| {

@@ -13,7 +13,7 @@ pub(super) mod session;
 use std::ops::{Bound, ControlFlow};
 
 use super::error::StateError;
-use crate::storage::store::{KeyRange, KvStore, Order, Table};
+use crate::kv_store::{KeyRange, KvStore, Order, Table};
 
 /// Callback that loads a record. Returns `None` if the record cannot be decoded.
 type Take<'a> = dyn FnMut(&[u8], &[u8]) -> Option<()> + 'a;

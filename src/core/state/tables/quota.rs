@@ -7,11 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 
+use crate::kv_store::{KvStore, Table, WriteBatch};
 use crate::state::error::StateError;
 use crate::state::log::command::SetQuota;
 use crate::state::log::level::decode_whole;
 use crate::state::log::outcome::CommandError;
-use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Key of the quotas in [`Table::Meta`]. The record is absent without quotas, and therefore below feature level 4.
 pub(in crate::state) const QUOTAS_KEY: &[u8] = b"quotas";

@@ -9,9 +9,9 @@ use std::collections::VecDeque;
 
 use prost::Message;
 
+use crate::kv_store::{KvStore, Table, WriteBatch};
 use crate::state::error::StateError;
 use crate::state::log::level::decode_whole;
-use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Key of [`Samples`] in [`Table::Meta`].
 pub(in crate::state) const SAMPLES_KEY: &[u8] = b"samples";
@@ -140,11 +140,6 @@ impl Samples {
             self.list.pop_front();
             self.is_dirty = true;
         }
-    }
-
-    /// The newest sample: cluster time in milliseconds, and the revision that was current.
-    pub(in crate::state) fn last(&self) -> Option<(u64, u64)> {
-        self.list.back().map(|last| (last.stamp_ms, last.revision))
     }
 
     /// The newest revision known to have been current at `stamp_ms` or before.

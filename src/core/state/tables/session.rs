@@ -11,12 +11,12 @@ use imbl::OrdMap;
 use prost::Message;
 use prost::encoding::{decode_varint, encode_varint};
 
+use crate::kv_store::{KvStore, Table, WriteBatch};
 use crate::state::error::StateError;
 use crate::state::log::command::{Body, Command};
 use crate::state::log::level::{EXTENDED_SESSION_RESULTS, TRIMMED_SESSION_BLOCKS, decode_whole};
 use crate::state::log::outcome::{CommandError, CommandResult, DeleteResult, PutResult, Success, TxnResponse, TxnResult};
 use crate::state::log::record::OutcomeRecord;
-use crate::storage::store::{KvStore, Table, WriteBatch};
 
 /// Sequences per block.
 const BLOCK: u64 = 256;

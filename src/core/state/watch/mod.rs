@@ -241,7 +241,7 @@ impl WatchMark {
     }
 
     /// Returns the highest revision up to which this watch is known to have delivered every event.
-    pub(crate) fn delivered_revision(&self) -> u64 {
+    pub fn delivered_revision(&self) -> u64 {
         let hub = self.shared.hub.lock();
         let taken = self.taken.load(Ordering::Acquire);
         let state = self.group.state.lock();

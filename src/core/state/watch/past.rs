@@ -8,6 +8,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use super::BATCH_BYTES;
+use crate::kv_store::{KvStore, Order, Table};
 use crate::state::error::StateError;
 use crate::state::log::command::KeySpan;
 use crate::state::mvcc::key::{IndexSpan, as_bound, descending, row_key, split_index_key, split_row_key};
@@ -16,7 +17,6 @@ use crate::state::mvcc::row::{Row, Version, missing_row, original_size};
 use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::shared::StateShared;
 use crate::state::tables::try_scan;
-use crate::storage::store::{KvStore, Order, Table};
 
 /// Maximum history rows scanned per step.
 const STEP_ROWS: usize = 1000;

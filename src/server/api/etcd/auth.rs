@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message as _;
-use tokio::time::{Instant, sleep};
-
-use super::call::RpcCall;
-use super::message::{FRAME_HEAD, ResponseFrames};
-use super::proto::authpb;
-use super::proto::etcdserverpb::{
+use metcd_storage::etcd_proto::authpb;
+use metcd_storage::etcd_proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest,
     AuthRoleGetResponse, AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleListResponse, AuthRoleRevokePermissionRequest,
     AuthStatusRequest, AuthStatusResponse, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
     AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
     AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
+use prost::Message as _;
+use tokio::time::{Instant, sleep};
+
+use super::call::RpcCall;
+use super::message::{FRAME_HEAD, ResponseFrames};
 use super::services::{Requests, one};
 use super::status::{Code, Status};
 use super::{Handlers, error, range};

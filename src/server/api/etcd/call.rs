@@ -61,7 +61,7 @@ pub(super) struct RpcCall {
 }
 
 /// Returns the unverified caller of a gRPC call.
-pub fn caller_of(parts: &Parts) -> Caller {
+pub(crate) fn caller_of(parts: &Parts) -> Caller {
     Head::of(parts, &parts.headers).caller()
 }
 

@@ -19,10 +19,12 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use super::message::{FRAME_HEAD, frame};
-pub(crate) use super::status::{Code, Status};
-use crate::client::remedy::{self, Remedies};
-use crate::member_url::MemberUrl;
-use crate::tls::{Trust, secure};
+pub use super::status::{Code, Status};
+use metcd_client::Trust;
+use metcd_client::member_url::MemberUrl;
+use metcd_client::remedy::{self, Remedies};
+
+use crate::tls::secure;
 
 /// Ping interval while a call is in flight. etcd disconnects clients that ping every 5 s or more often.
 const PING_AFTER: Duration = Duration::from_secs(10);
@@ -47,7 +49,7 @@ type Outgoing = UnsyncBoxBody<Bytes, Infallible>;
 
 /// Error of a call.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Trouble {
+pub enum Trouble {
     /// The connection failed or was lost. The call can be retried on another server.
     #[error("{0}")]
     Lost(String),
@@ -63,12 +65,12 @@ pub(crate) enum Trouble {
 }
 
 fn lost(error: &dyn std::error::Error) -> Trouble {
-    Trouble::Lost(crate::text::root_cause(error))
+    Trouble::Lost(metcd_client::text::root_cause(error))
 }
 
 /// A connection to one server. Clones share it.
 #[derive(Debug, Clone)]
-pub(crate) struct Connection {
+pub struct Connection {
     sender: SendRequest<Outgoing>,
     url: String,
     token: Option<HeaderValue>,
@@ -76,7 +78,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects to `url`. `trust` must come from [`Trust::for_http2`].
-    pub(crate) async fn open(url: &MemberUrl, trust: &Trust) -> Result<Connection, Trouble> {
+    pub async fn open(url: &MemberUrl, trust: &Trust) -> Result<Connection, Trouble> {
         Connection::open_with_pings(url, trust, Some(PING_AFTER)).await
     }
 
@@ -107,14 +109,14 @@ impl Connection {
     }
 
     /// Sends this token from `Authenticate` with all later calls.
-    pub(crate) fn log_in(&mut self, token: &str) -> Result<(), Trouble> {
+    pub fn log_in(&mut self, token: &str) -> Result<(), Trouble> {
         let token = HeaderValue::try_from(token).map_err(|error| lost(&error))?;
         self.token = Some(token);
         Ok(())
     }
 
     /// Makes a unary call, such as `etcdserverpb.KV/Range`, with a response of at most `max_bytes`.
-    pub(crate) async fn call<A: Message + Default>(&self, name: &str, request: &impl Message, max_bytes: usize) -> Result<A, Trouble> {
+    pub async fn call<A: Message + Default>(&self, name: &str, request: &impl Message, max_bytes: usize) -> Result<A, Trouble> {
         let mut responses = self.send(name, Full::new(frame(request)).boxed_unsync(), max_bytes).await?;
         let response = responses.next().await?;
         match response {
@@ -125,7 +127,7 @@ impl Connection {
     }
 
     /// Opens a bidirectional stream. `first` is sent immediately because a server may delay its response headers until then.
-    pub(crate) async fn converse<Q: Message + 'static>(
+    pub async fn converse<Q: Message + 'static>(
         &self,
         name: &str,
         first: Q,
@@ -172,7 +174,7 @@ impl Connection {
 
 /// Response messages of a call.
 #[derive(Debug)]
-pub(crate) struct ResponseStream {
+pub struct ResponseStream {
     body: Incoming,
     buffer: BytesMut,
     max_bytes: usize,
@@ -180,7 +182,7 @@ pub(crate) struct ResponseStream {
 
 impl ResponseStream {
     /// Returns the next message, or `None` after a successful end. Cancellation safe.
-    pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Trouble> {
+    pub async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Trouble> {
         loop {
             if let Some(message) = self.take()? {
                 return A::decode(message).map(Some).map_err(|error| lost(&error));

@@ -1,10 +1,11 @@
 //! The `Cluster` service. Each member has one peer URL and one client URL.
 
-use super::call::RpcCall;
-use super::proto::etcdserverpb::{
+use metcd_storage::etcd_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberPromoteResponse,
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
+
+use super::call::RpcCall;
 use super::status::{Code, Status};
 use super::{Handlers, error};
 use crate::api::{self, CommandError, ConflictCode, MemberUpdate, NewMember, Progress, RequestError};

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use metcd_client::v1::lock_of_entry;
+use metcd_storage::etcd_proto::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse, ResignRequest,
+    ResignResponse,
+};
 use tokio::time::Instant;
 
 use super::Handlers;
 use super::header::{pair, signed};
 use super::lock::{failed, lock_failed, wait_failed};
 use super::message::Stream;
-use super::proto::v3electionpb::{
-    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse, ResignRequest,
-    ResignResponse,
-};
 use super::status::Status;
 use crate::api::{FailedRequest, Lock, Queue};
-use crate::v1::lock_of_entry;
 
 /// Interval at which an unchanged election is read again, which also checks the observer's permission.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);

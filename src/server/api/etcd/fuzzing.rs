@@ -1,17 +1,17 @@
-//! See [`crate::testing::fuzzing`].
+//! See [`crate::fuzzing`].
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use metcd_storage::etcd_proto::etcdserverpb::TxnRequest;
 use prost::Message as _;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
 
 use super::json::scanner::Scanner;
 use super::json::{codec, descriptions};
 use super::message::{FRAME_HEAD, decode};
-use super::proto::etcdserverpb::TxnRequest;
 use super::{lists, range, txn, watch, write};
 use crate::api::{MAX_TXN_DEPTH, Txn, TxnOp, TxnOpBody};
 

@@ -29,13 +29,13 @@ const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const GATHERED_BYTES: usize = 16 << 10;
 
 /// Returns whether a request is a gRPC call. Cross-origin pages cannot send one, because the content type requires a CORS preflight.
-pub fn is_grpc(parts: &Parts) -> bool {
+pub(crate) fn is_grpc(parts: &Parts) -> bool {
     let content_type = parts.headers.get(CONTENT_TYPE);
     parts.version == Version::HTTP_2 && content_type.is_some_and(|value| value.as_bytes().starts_with(GRPC.as_bytes()))
 }
 
 /// Returns the response of a member that is still starting. Clients retry on another member.
-pub fn unavailable() -> Response {
+pub(crate) fn unavailable() -> Response {
     refuse(&error::stopped())
 }
 
@@ -46,17 +46,12 @@ pub(crate) fn unavailable_for(parts: &Parts) -> Response {
 }
 
 /// Returns whether a gRPC call is a health check, which [`check_health`] can serve.
-pub fn is_health_check(parts: &Parts) -> bool {
+pub(crate) fn is_health_check(parts: &Parts) -> bool {
     parts.uri.path() == "/grpc.health.v1.Health/Check"
 }
 
-/// Serves a health check while the member is still starting. `timeout` limits the wait for the request.
-pub async fn check_health(headers: &HeaderMap, body: Body, timeout: Duration) -> Response {
-    check_health_of(None, headers, body, timeout).await
-}
-
 /// Serves a health check without the other services. `api` is `None` while the member is starting.
-pub async fn check_health_of(api: Option<&crate::api::Api>, headers: &HeaderMap, body: Body, timeout: Duration) -> Response {
+pub(crate) async fn check_health(api: Option<&crate::api::Api>, headers: &HeaderMap, body: Body, timeout: Duration) -> Response {
     let options = ReadOptions {
         max_bytes: MAX_OPEN_BYTES,
         gzip: is_gzip(headers).then(Gzip::default),
@@ -78,7 +73,7 @@ fn is_gzip(headers: &HeaderMap) -> bool {
 
 impl Etcd {
     /// Serves a gRPC call.
-    pub async fn grpc(&self, request: Request<Body>) -> Response {
+    pub(crate) async fn grpc(&self, request: Request<Body>) -> Response {
         let (parts, mut body) = request.into_parts();
         // Exactly one slash, as in `Kind::of`. Otherwise a call could bypass the audit log.
         let name = parts.uri.path().strip_prefix('/').unwrap_or_default();

@@ -1,8 +1,9 @@
 //! Converts response headers and key-value pairs to etcd's format, which uses signed integers.
 
+use metcd_storage::etcd_proto::etcdserverpb::ResponseHeader;
+use metcd_storage::etcd_proto::mvccpb;
+
 use super::Handlers;
-use super::proto::etcdserverpb::ResponseHeader;
-use super::proto::mvccpb;
 use crate::api::KeyValue;
 
 impl Handlers {

@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use metcd_storage::etcd_proto::health::health_check_response::ServingStatus;
+use metcd_storage::etcd_proto::health::{HealthCheckRequest, HealthCheckResponse};
 
 use super::Handlers;
 use super::idle::Owner;
 use super::message::Stream;
-use super::proto::health::health_check_response::ServingStatus;
-use super::proto::health::{HealthCheckRequest, HealthCheckResponse};
 use super::status::{Code, Status};
 use crate::api::Api;
 

@@ -30,7 +30,7 @@ use super::{Etcd, error};
 use crate::api::{Authenticated, Caller};
 use crate::listener::{ReadBodyError, read_body};
 
-const DESCRIPTORS: &[u8] = include_bytes!("../../etcd_proto/descriptors.bin");
+const DESCRIPTORS: &[u8] = include_bytes!("../../../storage/etcd_proto/descriptors.bin");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// Prefix of headers that are passed on as gRPC metadata.
 const METADATA: &str = "grpc-metadata-";
@@ -39,7 +39,7 @@ static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const LARGE_ANSWER: usize = 256 << 10;
 
 /// Returns the unverified caller of a gateway request.
-pub fn caller_of_json(parts: &Parts) -> Caller {
+pub(crate) fn caller_of_json(parts: &Parts) -> Caller {
     Head::of(parts, &metadata(&parts.headers)).caller()
 }
 
@@ -89,7 +89,7 @@ impl Calls {
 
 impl Etcd {
     /// Serves a JSON request below `/v3/` or `/v3beta/`.
-    pub async fn json(&self, parts: &Parts, mut body: Body) -> Response {
+    pub(crate) async fn json(&self, parts: &Parts, mut body: Body) -> Response {
         let Some(call) = without_version(parts.uri.path()).and_then(|rest| self.json.0.get(rest)) else {
             return refuse(StatusCode::NOT_FOUND, &Status::new(Code::NotFound, "Not Found"));
         };

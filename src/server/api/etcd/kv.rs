@@ -1,15 +1,15 @@
 //! The `KV` service.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use metcd_storage::etcd_proto::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RangeStreamResponse, TxnRequest, TxnResponse,
+};
 use prost::Message;
 
 use super::call::RpcCall;
 use super::header::{pair, signed};
 use super::message::{LargeRange, ResponseFrames, Stream, encoded_len, frame, response_of};
-use super::proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    RangeStreamResponse, TxnRequest, TxnResponse,
-};
 use super::status::Status;
 use super::write::{delete, put};
 use super::{Handlers, error, maintenance, range, txn};

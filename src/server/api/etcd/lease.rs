@@ -4,14 +4,14 @@ pub(super) mod forwarded;
 mod keep_alive;
 
 use futures_util::StreamExt as _;
+use metcd_storage::etcd_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
+    LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
 
 use super::call::RpcCall;
 use super::header::signed;
 use super::message::Stream;
-use super::proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-};
 use super::status::{Code, Status};
 use super::{Handlers, error};
 use crate::api::{CommandError, LeaseGrant, MAX_TTL, RequestError};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use metcd_storage::etcd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 use super::call::RpcCall;
-use super::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use super::status::Status;
 use super::{Handlers, error};
 use crate::api::{Acquired, Claim, DeleteRange, Dialect, FailedRequest, KeySpan, LeaseGrant, Lock, LockError, Tenure};

@@ -2,15 +2,17 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use metcd_storage::etcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use metcd_storage::etcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
+use metcd_storage::etcd_proto::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo, DowngradeRequest,
+    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, RangeRequest, SnapshotRequest,
+    SnapshotResponse, StatusRequest, StatusResponse,
+};
 
 use super::call::RpcCall;
 use super::header::signed;
 use super::message::Stream;
-use super::proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo, DowngradeRequest,
-    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, RangeRequest, SnapshotRequest,
-    SnapshotResponse, StatusRequest, StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
-};
 use super::status::{Code, Status};
 use super::{CLUSTER_VERSION, Handlers, VERSION, error, range};
 use crate::api::{Alarms, CommandError, EtcdBackup, EtcdBackupError, RequestError, Role};

@@ -6,13 +6,13 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::BodyExt as _;
+use metcd_storage::etcd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use prost::Message;
 use prost::encoding::encoded_len_varint;
 
 use super::error;
 use super::gzip::Gzip;
 use super::header::{pair, signed};
-use super::proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use super::status::{Code, Status};
 use super::temporary::aborted_request;
 use crate::api::{Chunk, KeyShape, LargePage};

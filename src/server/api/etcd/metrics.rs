@@ -25,7 +25,7 @@ struct Scrape {
 
 impl Etcd {
     /// Returns a collector of the current values, for a registry without a name prefix.
-    pub fn metrics(&self, status: Status, metrics: MemberMetrics) -> Box<dyn Collector> {
+    pub(crate) fn metrics(&self, status: Status, metrics: MemberMetrics) -> Box<dyn Collector> {
         Box::new(Scrape {
             calls: self.calls.clone(),
             status,

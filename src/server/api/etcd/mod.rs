@@ -13,11 +13,11 @@ mod auth;
 mod call;
 mod call_metrics;
 mod changes;
-pub(crate) mod client;
+pub mod client;
 mod cluster;
 mod election;
 mod error;
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod grpc;
 mod gzip;
 mod handlers;
@@ -44,26 +44,24 @@ mod write;
 
 use std::sync::Arc;
 
-pub use self::call::caller_of;
-pub(crate) use self::grpc::unavailable_for;
-pub use self::grpc::{check_health, check_health_of, is_grpc, is_health_check, unavailable};
+pub(crate) use self::call::caller_of;
+pub(crate) use self::grpc::{check_health, is_grpc, is_health_check, unavailable_for};
 use self::handlers::Handlers;
-pub use self::json::caller_of_json;
+pub(crate) use self::json::caller_of_json;
 pub(crate) use self::json::spelling::spell_headers;
-pub use self::paths::is_call;
-pub use self::services::Kind;
+pub(crate) use self::paths::is_call;
+pub(crate) use self::services::Kind;
 use crate::api::{Api, Caller};
 use crate::config::Config;
-pub(crate) use crate::etcd_proto as proto;
 
 /// The etcd version reported to clients, which use it for feature detection.
-pub(crate) const VERSION: &str = "3.7.4";
+pub const VERSION: &str = "3.7.4";
 /// The version of the cluster and of its storage. etcd omits the patch level there.
 pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
 
 /// The services of etcd. Cheap to clone.
 #[derive(Clone)]
-pub struct Etcd {
+pub(crate) struct Etcd {
     handlers: Handlers,
     json: Arc<json::Calls>,
     calls: Arc<call_metrics::CallMetrics>,
@@ -71,7 +69,7 @@ pub struct Etcd {
 
 impl Etcd {
     /// Creates the services. `config` must be validated.
-    pub fn new(api: Api, config: Arc<Config>) -> Etcd {
+    pub(crate) fn new(api: Api, config: Arc<Config>) -> Etcd {
         let descriptions = json::descriptions();
         let slow_calls = config.as_etcd.as_ref().and_then(|as_etcd| as_etcd.slow_calls);
         let mut shared = handlers::Resources::default();

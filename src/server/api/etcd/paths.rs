@@ -56,7 +56,7 @@ pub(super) const PATHS: &[(&str, &str, &str)] = &[
 ];
 
 /// Returns whether the JSON gateway serves this path.
-pub fn is_call(path: &str) -> bool {
+pub(crate) fn is_call(path: &str) -> bool {
     named(path).is_some()
 }
 

@@ -1,10 +1,10 @@
 //! Converts etcd's key ranges and range options.
 
 use bytes::Bytes;
+use metcd_storage::etcd_proto::etcdserverpb::RangeRequest;
+use metcd_storage::etcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::error;
-use super::proto::etcdserverpb::RangeRequest;
-use super::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use super::status::Status;
 use crate::api::{KeySpan, RangeQuery, RevisionFilter, SortBy};
 

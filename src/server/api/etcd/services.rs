@@ -15,7 +15,8 @@ use super::status::{Code, Status};
 use super::temporary::Method;
 use super::{Etcd, Handlers, error, health, lists, maintenance};
 use crate::api::Caller;
-use crate::telemetry::{AUDIT_TARGET, admit_rejection};
+use crate::telemetry::AUDIT_TARGET;
+use crate::telemetry::admit_rejection;
 
 impl Etcd {
     /// Serves a method such as `etcdserverpb.KV/Range` within the client's deadline.
@@ -79,7 +80,7 @@ pub(super) fn has_request_stream(name: &str) -> bool {
 
 /// Category of a method, for authentication and the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Needs no credentials.
     Open,
     /// Needs no token and logs a user in.
@@ -92,7 +93,7 @@ pub enum Kind {
 
 impl Kind {
     /// Returns the category of a gRPC or JSON path.
-    pub fn of(path: &str) -> Kind {
+    pub(crate) fn of(path: &str) -> Kind {
         let name = super::paths::named(path).or_else(|| path.strip_prefix('/')?.split_once('/'));
         match name {
             Some(("etcdserverpb.Auth", "Authenticate")) => Kind::SignIn,
@@ -108,12 +109,12 @@ impl Kind {
     }
 
     /// Returns whether anonymous callers are served.
-    pub fn is_open(self) -> bool {
+    pub(crate) fn is_open(self) -> bool {
         matches!(self, Kind::Open | Kind::SignIn)
     }
 
     /// Returns whether successful calls are also written to the audit log.
-    pub fn is_remembered(self) -> bool {
+    pub(crate) fn is_remembered(self) -> bool {
         matches!(self, Kind::SignIn | Kind::Administration)
     }
 }

@@ -10,7 +10,7 @@ static GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 /// A gRPC status code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
-pub(crate) enum Code {
+pub enum Code {
     Ok = 0,
     Canceled = 1,
     Unknown = 2,
@@ -42,15 +42,15 @@ impl Code {
 
 /// A status code with its message. Clients compare both.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Status {
-    pub(crate) code: Code,
-    pub(crate) message: String,
+pub struct Status {
+    pub code: Code,
+    pub message: String,
     /// See [`super::temporary`]. It is not sent.
     pub(super) is_temporary: bool,
 }
 
 impl Status {
-    pub(crate) fn new(code: Code, message: impl Into<String>) -> Status {
+    pub fn new(code: Code, message: impl Into<String>) -> Status {
         Status {
             code,
             message: message.into(),

@@ -1,18 +1,18 @@
 //! Converts transactions, including nested transactions.
 
-use super::status::Status;
-use super::write::put;
 use bytes::Bytes;
-
-use super::changes::changes_each_key_once;
-use super::header::{pair, signed};
-use super::proto::etcdserverpb::compare::{CompareResult, CompareTarget as Target, TargetUnion};
-use super::proto::etcdserverpb::request_op::Request as Op;
-use super::proto::etcdserverpb::response_op::Response as OpResponse;
-use super::proto::etcdserverpb::{
+use metcd_storage::etcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget as Target, TargetUnion};
+use metcd_storage::etcd_proto::etcdserverpb::request_op::Request as Op;
+use metcd_storage::etcd_proto::etcdserverpb::response_op::Response as OpResponse;
+use metcd_storage::etcd_proto::etcdserverpb::{
     Compare as EtcdCompare, DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
     TxnRequest, TxnResponse as EtcdTxnResponse,
 };
+
+use super::changes::changes_each_key_once;
+use super::header::{pair, signed};
+use super::status::Status;
+use super::write::put;
 use super::{error, range};
 use crate::api::{Compare, CompareOp, CompareTarget, Txn, TxnGet, TxnOp, TxnOpBody, TxnResponse, TxnResult};
 

@@ -1,6 +1,7 @@
 //! Converts puts and deletes to commands, for the `KV` service and for transactions.
 
-use super::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use metcd_storage::etcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+
 use super::status::Status;
 use super::{error, range};
 use crate::api::{DeleteRange, Put};

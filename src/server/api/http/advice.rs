@@ -5,11 +5,11 @@
 use http::Method;
 use http::header::ACCEPT;
 use http::request::Parts;
+use metcd_client::v1::percent;
 
 use super::error::Problem;
 use super::route::{Route, Target, resolve};
 use crate::api::{AuthError, CommandError, RequestError};
-use crate::v1::percent;
 
 /// Other names for the start of a route.
 const SYNONYMS: [(&str, &str); 14] = [

@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use http::{Method, StatusCode, header};
+use metcd_client::v1::{self, Access, seconds};
 use serde::de::DeserializeSeed as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Number, Value, json};
@@ -22,7 +23,6 @@ use crate::api::{
     Api, AuthChange, AuthDone, AuthError, AuthStatus, Authenticated, Caller, ClaimedUser, Context, DeleteNamed, FailedRequest, KeyAccess,
     KeySpan, LoginLifetime, NewPassword, NewToken, Permission, PutRole, PutUser, RoleInfo, RoleNames, UserInfo, WriteResult, check_key,
 };
-use crate::v1::{self, Access, seconds};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -57,7 +57,7 @@ pub(crate) async fn changes(State(api): State<Api>, caller: Reader, Query(option
     let ChangesOptions { query, with_values } = options;
     let encode = move |page| respond_with_page(&page, with_values);
     let prev_values = if with_values { PrevValues::Loaded } else { PrevValues::Omitted };
-    Ok(api.history_with(&caller.context(), query, prev_values, encode).await?)
+    Ok(api.history(&caller.context(), query, prev_values, encode).await?)
 }
 
 #[derive(Serialize)]

@@ -1,10 +1,11 @@
-//! Fuzz targets for the parsers that run before a request has any effect. See [`crate::testing::fuzzing`].
+//! Fuzz targets for the parsers that run before a request has any effect. See [`crate::fuzzing`].
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
 use std::time::Duration;
 
 use http::HeaderMap;
+use metcd_client::v1::{AddMember, Compact, Grant, ReplaceMember, Transfer, UpdateMember, percent};
 use prost::Message as _;
 
 use super::accept::{Form, negotiate};
@@ -17,7 +18,6 @@ use super::route::{Route, resolve};
 use super::{json, span, txn, watch};
 use crate::api::{NewMember, Txn, check_txn};
 use crate::config::{Config, Sources};
-use crate::v1::{AddMember, Compact, Grant, ReplaceMember, Transfer, UpdateMember, percent};
 
 /// Parses a path with an optional query.
 pub(crate) fn urls(data: &[u8]) {

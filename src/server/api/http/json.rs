@@ -7,13 +7,13 @@ use std::marker::PhantomData;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use metcd_client::text::decode;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::error::{ApiError, Problem};
 use crate::api::{KeyValue, shortened};
-use crate::text::decode;
 
 /// The most values in a body whose lists are parsed before they are checked. A value takes up to a hundred times its size in the body.
 const MAX_VALUES: usize = 50_000;
@@ -255,7 +255,7 @@ mod tests {
         };
         let mut out = Vec::new();
         write_kv(&mut out, &kv, true);
-        let shared: crate::v1::KeyValue = serde_json::from_slice(&out).unwrap();
+        let shared: metcd_client::v1::KeyValue = serde_json::from_slice(&out).unwrap();
         assert_eq!(
             serde_json::to_vec(&shared).unwrap(),
             out,

@@ -11,6 +11,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use metcd_client::v1::Deleted;
 
 use super::accept::{Form, negotiate};
 use super::error::{ApiError, Reply};
@@ -27,7 +28,6 @@ use crate::api::{
     Api, DeleteRange, FailedRequest, Fence, FolderQuery, KeySpan, KeyValue, LargePage, Listed, RangePage, RangeQuery, RangeStream,
 };
 use crate::listener::WriteTimeout;
-use crate::v1::Deleted;
 
 const PATH: &str = "/v1/kv";
 /// The path prefix that a proxy removed.

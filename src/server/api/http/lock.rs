@@ -9,6 +9,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
 use http::request::Parts;
+use metcd_client::v1::seconds;
 use serde::Serialize;
 use serde::de::IgnoredAny;
 use tokio::time::Instant;
@@ -22,7 +23,6 @@ use super::params::Params;
 use super::respond;
 use super::state::HandlerState;
 use crate::api::{Acquired, Api, Claim, Dialect, EntryId, Fence, KeySpan, MAX_KEY_BYTES, MAX_TTL, Queue, Tenure};
-use crate::v1::seconds;
 
 /// Upper limit of `?wait=`.
 const MAX_WAIT: Duration = Duration::from_secs(24 * 3600);

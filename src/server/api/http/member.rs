@@ -6,6 +6,10 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
+use metcd_client::member_url::{Flaw, MemberUrl};
+use metcd_client::socket_url::SocketUrl;
+use metcd_client::v1;
+use metcd_core::replica::MAX_MEMBER_ID;
 use serde::Serialize;
 
 use super::error::{ApiError, Reply};
@@ -16,10 +20,7 @@ use super::params::{Params, decimal};
 use super::start_command::start_command;
 use super::state::App;
 use crate::api::{Api, Changed, Context, Leader, Member, MemberUpdate, NewMember, Progress};
-use crate::config::{MAX_MEMBER_ID, MAX_NAME_BYTES};
-use crate::member_url::{Flaw, MemberUrl};
-use crate::socket_url::SocketUrl;
-use crate::v1;
+use crate::config::MAX_NAME_BYTES;
 
 /// The response to the change of a member that is no longer listed.
 #[derive(Serialize)]

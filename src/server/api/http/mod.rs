@@ -10,10 +10,10 @@
 //! - `outcome` is never `not_applied` for a proposed command that can still be applied.
 
 pub(crate) mod accept;
-pub(crate) mod advice;
+pub mod advice;
 pub(crate) mod auth;
 mod authenticate;
-pub(crate) mod backup;
+pub mod backup;
 pub(crate) mod body;
 pub(crate) mod changes;
 mod conditions;
@@ -23,15 +23,15 @@ pub(crate) mod election;
 pub(crate) mod error;
 pub(crate) mod extract;
 mod folders;
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod json;
 pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod list;
 pub(crate) mod lock;
-pub(crate) mod member;
+pub mod member;
 mod objects;
-pub(crate) mod ops;
+pub mod ops;
 mod page;
 pub(crate) mod params;
 pub(crate) mod probes;

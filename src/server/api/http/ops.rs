@@ -1,6 +1,6 @@
 //! Operational endpoints for operators and dashboards. For uniformity all of them accept `timeout`, even if they never wait.
 
-pub(crate) mod responses;
+pub mod responses;
 
 use std::sync::Arc;
 
@@ -8,6 +8,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
+use metcd_client::v1::Compact;
+use metcd_client::v1::status::{RaftRole, Status, Wal};
 use serde_json::json;
 
 use self::responses::seconds;
@@ -22,8 +24,6 @@ use super::state::App;
 use crate::api::{Api, FEATURE_LEVEL, Role};
 use crate::config::{Config, Ui};
 use crate::telemetry::LogHandle;
-use crate::v1::Compact;
-use crate::v1::status::{RaftRole, Status, Wal};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const OPENAPI: &str = include_str!("openapi.json");

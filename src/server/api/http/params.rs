@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use metcd_client::v1::percent;
+
 use super::error::{ApiError, Problem};
 use super::json::invalid;
 use crate::config::units::read_duration_or_seconds;
-use crate::v1::percent;
 
 /// The only parameter that can be repeated, as in etcd's probes.
 const EXCLUDE: &str = "exclude";

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{RawQuery, State};
 use axum::response::{IntoResponse, Response};
+use metcd_client::v1::status::Health;
 use serde_json::json;
 
 use self::check::Check;
@@ -22,7 +23,6 @@ use super::respond;
 use super::route::Route;
 use super::state::App;
 use crate::api::{Api, Caller, Limit, RequestError, Unavailable};
-use crate::v1::status::Health;
 
 /// The query of a probe. As in etcd, a probe ignores options and excluded names that do not apply to it.
 pub(crate) struct Options {

@@ -3,6 +3,7 @@
 use axum::response::Response;
 use http::Method;
 use http::request::Parts;
+use metcd_client::v1::status::Shortage;
 use serde::Serialize;
 
 use super::advice;
@@ -10,7 +11,6 @@ use super::error::{ApiError, Problem};
 use super::objects::LockEntry;
 use super::ops::responses;
 use crate::api::{RequestError, TimeoutCause, Unavailable};
-use crate::v1::status::Shortage;
 
 #[derive(Serialize)]
 struct Document<'a> {

@@ -3,10 +3,10 @@
 //! The path is decoded once and matched as bytes. axum's `Router` matches the raw path, so `/h%65alth` and `/members/4/x` would become keys.
 
 use bytes::Bytes;
+use metcd_client::v1::percent;
 
 use super::error::{ApiError, Problem};
 use super::probes::check::Check;
-use crate::v1::percent;
 
 /// The properties of a route.
 #[derive(Clone, Copy, PartialEq)]

@@ -33,7 +33,7 @@ struct File {
 
 macro_rules! files {
     ($($name:literal: $content_type:ident),* $(,)?) => {
-        &[$(File { name: $name, content_type: $content_type, embedded: include_bytes!(concat!("../../../ui/", $name)) }),*]
+        &[$(File { name: $name, content_type: $content_type, embedded: include_bytes!(concat!("../../../../ui/", $name)) }),*]
     };
 }
 
@@ -86,7 +86,7 @@ const FILES: &[File] = files![
 impl File {
     fn bytes(&self) -> Cow<'static, [u8]> {
         #[cfg(debug_assertions)]
-        if let Ok(edited) = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/ui/").to_owned() + self.name) {
+        if let Ok(edited) = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../../ui/").to_owned() + self.name) {
             return edited.into();
         }
         self.embedded.into()

@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use http::StatusCode;
+use metcd_client::v1::usage::{Load, Name, NewQuota, Quota, Quotas, Top, TopEntry};
 
 use super::error::{ApiError, Problem, Reply};
 use super::extract::{Command, EmptyBody, FromQuery, Idempotency, NoQuery, Query, Reader, Requester, Unconditional};
@@ -12,7 +13,6 @@ use super::json::invalid;
 use super::params::Params;
 use super::respond;
 use crate::api::{self, Api, CommandError, RequestError, SetQuota, UsageQuery};
-use crate::v1::usage::{Load, Name, NewQuota, Quota, Quotas, Top, TopEntry, Usage};
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(3);
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
@@ -26,11 +26,17 @@ fn query(params: &mut Params, depth: u64, limit: u64) -> Result<UsageQuery, ApiE
     if delimiter.is_empty() {
         return Err(invalid("`delimiter` is empty; omit it to use `/`"));
     }
-    if depth > UsageQuery::MAX_DEPTH {
-        return Err(invalid(format!("`depth` must be 0 to {}", UsageQuery::MAX_DEPTH)));
+    if depth > metcd_client::v1::usage::UsageQuery::MAX_DEPTH {
+        return Err(invalid(format!(
+            "`depth` must be 0 to {}",
+            metcd_client::v1::usage::UsageQuery::MAX_DEPTH
+        )));
     }
-    if !(1..=UsageQuery::MAX_LIMIT).contains(&limit) {
-        return Err(invalid(format!("`limit` must be 1 to {}", UsageQuery::MAX_LIMIT)));
+    if !(1..=metcd_client::v1::usage::UsageQuery::MAX_LIMIT).contains(&limit) {
+        return Err(invalid(format!(
+            "`limit` must be 1 to {}",
+            metcd_client::v1::usage::UsageQuery::MAX_LIMIT
+        )));
     }
     Ok(UsageQuery {
         prefix,
@@ -48,7 +54,7 @@ impl FromQuery for UsageQuery {
 
 /// `GET /v1/usage`
 pub(crate) async fn usage(State(api): State<Api>, caller: Reader, Query(query): Query<UsageQuery>) -> Reply {
-    let usage = Usage::from(api.usage(&caller.context(), query).await?);
+    let usage = api::usage_response(api.usage(&caller.context(), query).await?);
     Ok(respond::at_revision(Json(&usage), usage.revision))
 }
 

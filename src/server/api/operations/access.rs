@@ -13,6 +13,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use metcd_core::replica::{LeaderReply, LeaderRequest};
+use metcd_core::resources::Shortage;
+use metcd_core::state::auth::command::CallerId;
+use metcd_core::state::auth::reader::KnownPassword;
+use metcd_core::state::auth::share::{Consumer, MIN_SHARE, Tier};
+use metcd_core::state::auth::{AuthError, Credentials};
+use metcd_core::state::command::{Body, CompareTarget, Idempotency, KeySpan, TxnOpBody};
+use metcd_core::state::outcome::{self, Success};
+use metcd_core::state::reader::ReadError;
+use metcd_core::state::{SnapshotView, StateReader, facts, level};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -27,17 +37,7 @@ use super::request::Request;
 use super::scans::{Admit, Scans, Threads};
 use super::{Api, CommandError, TimeoutCause, Unavailable, command_memory, permissions};
 use crate::config::Config;
-use crate::replication::raft_loop::{ProposeError, WalShare};
-use crate::replication::replica::{LeaderReply, LeaderRequest};
-use crate::resources::Shortage;
-use crate::state::auth::command::CallerId;
-use crate::state::auth::reader::KnownPassword;
-use crate::state::auth::share::{Consumer, MIN_SHARE, Tier};
-use crate::state::auth::{AuthError, Credentials};
-use crate::state::command::{Body, CompareTarget, Idempotency, KeySpan, TxnOpBody};
-use crate::state::outcome::{self, Success};
-use crate::state::reader::ReadError;
-use crate::state::{SnapshotView, StateReader, facts, level};
+use crate::raft_loop::{ProposeError, WalShare};
 
 impl Request<'_> {
     /// A cluster conflict blocks these requests. Operators need the other requests to resolve it.
@@ -102,17 +102,17 @@ pub(super) struct AuthorizedNode {
 /// Properties of the member that need no permission.
 impl Api {
     /// Returns the ID of this member.
-    pub fn id(&self) -> u64 {
+    pub(crate) fn id(&self) -> u64 {
         self.0.access.node.id()
     }
 
     /// Returns the current term of this member.
-    pub fn term(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         self.0.access.node.shared().term()
     }
 
     /// Returns the revision that this member has applied.
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.0.access.node.reader().revision()
     }
 
@@ -122,12 +122,12 @@ impl Api {
     }
 
     /// Returns whether a request can skip [`wait_for_auth_state`](Self::wait_for_auth_state).
-    pub fn is_auth_state_current(&self) -> bool {
+    pub(crate) fn is_auth_state_current(&self) -> bool {
         self.0.access.node.shared().is_auth_state_current()
     }
 
     /// Returns the reason if writes are rejected because of low disk space or the store quota.
-    pub fn quota_error(&self) -> Option<String> {
+    pub(crate) fn quota_error(&self) -> Option<String> {
         self.shortage().as_ref().map(Shortage::to_string)
     }
 
@@ -136,16 +136,16 @@ impl Api {
     }
 
     /// Returns the time spent in slow log appends during an interval, for the slow request log.
-    pub fn wal_share(&self, from: std::time::Instant, to: std::time::Instant) -> WalShare {
+    pub(crate) fn wal_share(&self, from: std::time::Instant, to: std::time::Instant) -> WalShare {
         self.0.access.node.shared().metrics.wal.share_of(from, to)
     }
 
-    pub fn cluster_id(&self) -> u64 {
+    pub(crate) fn cluster_id(&self) -> u64 {
         self.0.access.node.reader().cluster_id()
     }
 
     /// Returns the cluster ID and `term` as the etcd API reports them. After a conversion, they continue those of etcd.
-    pub fn etcd_cluster_and_term(&self, term: u64) -> (u64, u64) {
+    pub(crate) fn etcd_cluster_and_term(&self, term: u64) -> (u64, u64) {
         match self.0.access.node.shared().cluster_check.etcd_past() {
             Some(past) => (past.cluster_id, past.term.saturating_add(term)),
             None => (self.cluster_id(), term),
@@ -153,12 +153,12 @@ impl Api {
     }
 
     /// Returns the ID of the leader, if it is known.
-    pub fn leader_id(&self) -> Option<u64> {
+    pub(crate) fn leader_id(&self) -> Option<u64> {
         self.0.access.node.shared().leader()
     }
 
     /// Returns whether this member is the leader or has recently heard from it. A learner keeps the ID of a silent leader.
-    pub fn is_led(&self) -> bool {
+    pub(crate) fn is_led(&self) -> bool {
         self.0.access.node.shared().is_led()
     }
 }

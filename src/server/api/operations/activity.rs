@@ -7,13 +7,13 @@
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use metcd_core::state::auth::command::CallerId;
+use metcd_core::state::command::{Body, KeySpan, Txn, TxnOpBody};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 
 use super::request::Request;
 use crate::listener::client_address;
-use crate::state::auth::command::CallerId;
-use crate::state::command::{Body, KeySpan, Txn, TxnOpBody};
 
 /// Counts are exact up to this number of operations. Above it, a key with 5 % of the operations has at least about 100 samples.
 const MAX_SAMPLES: usize = 4096;
@@ -207,7 +207,7 @@ fn writes(txn: &Txn) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::command::Put;
+    use metcd_core::state::command::Put;
 
     #[test]
     fn a_key_with_5_percent_of_the_writes_stands_out_among_100_000_keys_in_bounded_memory() {

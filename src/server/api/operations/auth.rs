@@ -1,6 +1,15 @@
 //! Management of users, roles and tokens.
 
 use bytes::Bytes;
+use metcd_core::state::StateReader;
+use metcd_core::state::auth::command::{
+    AuthChange, AuthCommand, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,
+};
+use metcd_core::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
+use metcd_core::state::auth::share::Tier;
+use metcd_core::state::auth::{ANONYMOUS, AuthDone, AuthError, hash_of, new_secret, token_text};
+use metcd_core::state::command::{Body, Conditions};
+use metcd_core::state::outcome::Success;
 
 use super::authentication::NewPassword;
 use super::context::{Caller, Context, IdempotencyKey, Written};
@@ -8,23 +17,14 @@ use super::error::{FailedRequest, RequestError};
 use super::passwords::Algorithm;
 use super::request::Request;
 use super::{Api, CommandError};
-use crate::replication::raft_loop::Unavailable;
-use crate::state::StateReader;
-use crate::state::auth::command::{
-    AuthChange, AuthCommand, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,
-};
-use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
-use crate::state::auth::share::Tier;
-use crate::state::auth::{ANONYMOUS, AuthDone, AuthError, hash_of, new_secret, token_text};
-use crate::state::command::{Body, Conditions};
-use crate::state::outcome::Success;
+use crate::raft_loop::Unavailable;
 
 /// Maximum length of a user name, role name or token label.
 const MAX_NAME_BYTES: usize = 256;
 
 /// Authentication status of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AuthStatus {
+pub(crate) struct AuthStatus {
     /// Whether authentication is enabled.
     pub enabled: bool,
     /// The auth revision. Each change of permissions increments it.
@@ -33,7 +33,7 @@ pub struct AuthStatus {
 
 /// A new token. Its secret cannot be retrieved later.
 #[derive(Clone, PartialEq, Eq)]
-pub struct NewToken {
+pub(crate) struct NewToken {
     pub id: u64,
     /// The user that owns the token.
     pub user: String,
@@ -45,26 +45,26 @@ pub struct NewToken {
 
 impl Api {
     /// Returns whether authentication is enabled in the local state.
-    pub fn is_auth_enabled(&self) -> bool {
+    pub(crate) fn is_auth_enabled(&self) -> bool {
         self.0.access.is_auth_enabled()
     }
 
     /// Returns whether this is the hash of `admin-token` in the data directory.
-    pub fn is_local_token(&self, hash: [u8; 32]) -> bool {
+    pub(crate) fn is_local_token(&self, hash: [u8; 32]) -> bool {
         // Compared in constant time.
         self.0.local_token.is_some_and(|own| blake3::Hash::from_bytes(own) == hash)
     }
 
     /// Splits `USER:SECRET` of Basic authentication after the longest existing user name. RFC 7617 splits at the first colon, but user names
     /// may contain colons, as in etcd.
-    pub fn split_after_user<'a>(&self, pair: &'a str) -> Option<(&'a str, &'a str)> {
+    pub(crate) fn split_after_user<'a>(&self, pair: &'a str) -> Option<(&'a str, &'a str)> {
         let colons = pair.match_indices(':').map(|(at, _)| at).take_while(|at| *at <= MAX_NAME_BYTES);
         let at = colons.filter(|at| self.0.access.user_exists(&pair[..*at])).max()?;
         Some((&pair[..at], &pair[at + 1..]))
     }
 
     /// Returns the caller's user name according to the local state.
-    pub fn name_of(&self, caller: &Caller) -> Option<String> {
+    pub(crate) fn name_of(&self, caller: &Caller) -> Option<String> {
         match caller {
             Caller::Anonymous => None,
             Caller::Local => Some("(local)".to_owned()),
@@ -73,12 +73,12 @@ impl Api {
     }
 
     /// Returns whether the local state authenticates the caller. A password must be cached.
-    pub fn knows(&self, caller: &Caller) -> bool {
+    pub(crate) fn knows(&self, caller: &Caller) -> bool {
         self.0.access.authorized_node(caller, Request::Identity).is_ok()
     }
 
     /// Checks the permission to read or change the log filter. A member that is loading its state may lack the current users.
-    pub fn authorize_log_filter(&self, caller: &Caller) -> Result<(), FailedRequest> {
+    pub(crate) fn authorize_log_filter(&self, caller: &Caller) -> Result<(), FailedRequest> {
         let node = self.0.access.authorized_node(caller, Request::Log)?;
         match node.ensure_serving() {
             Err(error @ Unavailable::NotReady(_)) if *caller != Caller::Local && node.reader().applied_index() > 0 => Err(error.into()),
@@ -87,12 +87,12 @@ impl Api {
     }
 
     /// Returns whether authentication is enabled and the caller is an administrator.
-    pub fn is_administrator(&self, caller: &Caller) -> bool {
+    pub(crate) fn is_administrator(&self, caller: &Caller) -> bool {
         self.tier_of(caller) == Some(Tier::Admin)
     }
 
     /// Returns whether the caller is a user without any key permission.
-    pub fn is_unprivileged(&self, caller: &Caller) -> bool {
+    pub(crate) fn is_unprivileged(&self, caller: &Caller) -> bool {
         self.tier_of(caller) == Some(Tier::Unprivileged)
     }
 
@@ -101,7 +101,7 @@ impl Api {
     }
 
     /// Waits for pending authentication changes (rule 31). The API layer calls this before it authenticates a request.
-    pub async fn wait_for_auth_state(&self, context: &Context<'_>) -> Result<(), FailedRequest> {
+    pub(crate) async fn wait_for_auth_state(&self, context: &Context<'_>) -> Result<(), FailedRequest> {
         if context.caller == Caller::Local {
             return Ok(());
         }
@@ -112,7 +112,7 @@ impl Api {
     }
 
     /// Returns the authentication status. Requires no credentials.
-    pub async fn auth_status(&self, context: &Context<'_>) -> Result<AuthStatus, FailedRequest> {
+    pub(crate) async fn auth_status(&self, context: &Context<'_>) -> Result<AuthStatus, FailedRequest> {
         if !context.consistency.serializable {
             self.0.access.catch_up(context.deadline).await?;
         }
@@ -121,7 +121,7 @@ impl Api {
     }
 
     /// Enables or disables authentication.
-    pub async fn enable_auth(&self, context: &Context<'_>, enabled: bool) -> Result<AuthStatus, FailedRequest> {
+    pub(crate) async fn enable_auth(&self, context: &Context<'_>, enabled: bool) -> Result<AuthStatus, FailedRequest> {
         let AuthDone { revision, .. } = self.change(context, AuthChange::Enable(enabled)).await?;
         Ok(AuthStatus { enabled, revision })
     }
@@ -148,7 +148,7 @@ impl Api {
     }
 
     /// Returns the parts of `wanted` that the user lacks. The default user is the caller.
-    pub async fn missing_permissions(
+    pub(crate) async fn missing_permissions(
         &self,
         context: &Context<'_>,
         user: Option<String>,
@@ -185,7 +185,7 @@ impl Api {
     // ---- users
 
     /// Returns the caller's user, or `None` if authentication is disabled.
-    pub async fn oneself(&self, context: &Context<'_>) -> Result<Option<UserInfo>, FailedRequest> {
+    pub(crate) async fn oneself(&self, context: &Context<'_>) -> Result<Option<UserInfo>, FailedRequest> {
         let reader = self.0.access.read(context, Request::Identity).await?;
         if !reader.is_auth_enabled() || context.caller == Caller::Local {
             return Ok(None);
@@ -194,18 +194,18 @@ impl Api {
         Ok(reader.user(&name))
     }
 
-    pub async fn users(&self, context: &Context<'_>) -> Result<Vec<UserInfo>, FailedRequest> {
+    pub(crate) async fn users(&self, context: &Context<'_>) -> Result<Vec<UserInfo>, FailedRequest> {
         self.0.access.find(context, Request::Accounts, StateReader::users).await
     }
 
-    pub async fn user(&self, context: &Context<'_>, name: &str) -> Result<UserInfo, FailedRequest> {
+    pub(crate) async fn user(&self, context: &Context<'_>, name: &str) -> Result<UserInfo, FailedRequest> {
         let find = |reader: &StateReader| reader.user(name);
         let user = self.0.access.find(context, Request::Account(name), find).await?;
         user.ok_or_else(|| CommandError::Auth(AuthError::NoSuchUser(name.to_owned())).into())
     }
 
     /// Creates or updates a user.
-    pub async fn put_user(&self, context: &Context<'_>, put: PutUser, password: NewPassword<'_>) -> Result<AuthDone, FailedRequest> {
+    pub(crate) async fn put_user(&self, context: &Context<'_>, put: PutUser, password: NewPassword<'_>) -> Result<AuthDone, FailedRequest> {
         Ok(self.put_user_once(context, put, password, None).await?.result)
     }
 
@@ -255,7 +255,7 @@ impl Api {
     }
 
     /// Edits the roles of a user, and retries after a concurrent change. Returns `None` if `edit` changes nothing.
-    pub async fn edit_roles(
+    pub(crate) async fn edit_roles(
         &self,
         context: &Context<'_>,
         user: &str,
@@ -283,19 +283,19 @@ impl Api {
     }
 
     /// Deletes a user and revokes its tokens.
-    pub async fn delete_user(&self, context: &Context<'_>, delete: DeleteNamed) -> Result<AuthDone, FailedRequest> {
+    pub(crate) async fn delete_user(&self, context: &Context<'_>, delete: DeleteNamed) -> Result<AuthDone, FailedRequest> {
         self.change(context, AuthChange::DeleteUser(delete)).await
     }
 
     // ---- roles
 
     /// Lists all roles, built-in roles first.
-    pub async fn roles(&self, context: &Context<'_>) -> Result<Vec<RoleInfo>, FailedRequest> {
+    pub(crate) async fn roles(&self, context: &Context<'_>) -> Result<Vec<RoleInfo>, FailedRequest> {
         self.0.access.find(context, Request::Accounts, StateReader::roles).await
     }
 
     /// Returns one role. Users may read their own roles.
-    pub async fn role(&self, context: &Context<'_>, name: &str) -> Result<RoleInfo, FailedRequest> {
+    pub(crate) async fn role(&self, context: &Context<'_>, name: &str) -> Result<RoleInfo, FailedRequest> {
         let own = self.oneself(context).await?;
         let has_it = own.is_some_and(|user| user.roles.iter().any(|role| role == name));
         let request = if has_it { Request::Identity } else { Request::Accounts };
@@ -318,7 +318,7 @@ impl Api {
     }
 
     /// Creates or updates a role.
-    pub async fn put_role(&self, context: &Context<'_>, put: PutRole) -> Result<AuthDone, FailedRequest> {
+    pub(crate) async fn put_role(&self, context: &Context<'_>, put: PutRole) -> Result<AuthDone, FailedRequest> {
         Ok(self.put_role_once(context, put, None).await?.result)
     }
 
@@ -333,7 +333,7 @@ impl Api {
     }
 
     /// Edits the permissions of a role, and retries after a concurrent change. Returns `None` if `edit` changes nothing.
-    pub async fn edit_permissions(
+    pub(crate) async fn edit_permissions(
         &self,
         context: &Context<'_>,
         role: &str,
@@ -362,14 +362,14 @@ impl Api {
     }
 
     /// Deletes a role and revokes it from all users.
-    pub async fn delete_role(&self, context: &Context<'_>, delete: DeleteNamed) -> Result<AuthDone, FailedRequest> {
+    pub(crate) async fn delete_role(&self, context: &Context<'_>, delete: DeleteNamed) -> Result<AuthDone, FailedRequest> {
         self.change(context, AuthChange::DeleteRole(delete)).await
     }
 
     // ---- tokens
 
     /// Lists tokens with their remaining TTL in milliseconds. Administrators get all tokens, other users their own.
-    pub async fn tokens(&self, context: &Context<'_>) -> Result<Vec<(TokenInfo, Option<u64>)>, FailedRequest> {
+    pub(crate) async fn tokens(&self, context: &Context<'_>) -> Result<Vec<(TokenInfo, Option<u64>)>, FailedRequest> {
         let own = self.oneself(context).await?;
         let access = &self.0.access;
         let reader = access.authorized_node(&context.caller, Request::Identity)?.reader();
@@ -385,7 +385,7 @@ impl Api {
     }
 
     /// Creates a token. The default user is the caller.
-    pub async fn create_token(
+    pub(crate) async fn create_token(
         &self,
         context: &Context<'_>,
         user: Option<String>,
@@ -422,11 +422,6 @@ impl Api {
             text: token_text(done.token, &secret),
             ttl_ms: (ttl_ms != 0).then_some(ttl_ms),
         })
-    }
-
-    /// Revokes a token.
-    pub async fn delete_token(&self, context: &Context<'_>, id: u64) -> Result<AuthDone, FailedRequest> {
-        self.change(context, AuthChange::DeleteToken(id)).await
     }
 }
 

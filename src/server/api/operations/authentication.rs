@@ -4,6 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metcd_core::state::auth::command::{AuthChange, ChangePassword, CreateToken};
+use metcd_core::state::auth::{AuthError, Credentials, is_bcrypt};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -14,8 +16,6 @@ use super::passwords::{Algorithm, MAX_PASSWORD_BYTES};
 use super::request::Request;
 use super::{Api, AuthDone, CommandError, NewToken, Stages, Unavailable};
 use crate::config::{Config, TokenLifetime};
-use crate::state::auth::command::{AuthChange, ChangePassword, CreateToken};
-use crate::state::auth::{AuthError, Credentials, is_bcrypt};
 
 /// bcrypt ignores the rest of a longer password.
 const BCRYPT_BYTES: usize = 72;
@@ -58,7 +58,7 @@ impl TokenTimes {
 
 /// The lifetime of a login token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LoginLifetime {
+pub(crate) enum LoginLifetime {
     /// Twelve hours.
     HalfADay,
     /// Ten minutes, renewed by use. For etcd clients, which log in again automatically. Logins with the same password share one token for
@@ -68,7 +68,7 @@ pub enum LoginLifetime {
 
 impl LoginLifetime {
     /// Returns the initial TTL without etcd's flags.
-    pub fn ttl(self) -> Duration {
+    pub(crate) fn ttl(self) -> Duration {
         Duration::from_secs(match self {
             LoginLifetime::HalfADay => 12 * 3600,
             LoginLifetime::WhileUsed => 600,
@@ -78,7 +78,7 @@ impl LoginLifetime {
 
 /// The change to a user's password.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum NewPassword<'a> {
+pub(crate) enum NewPassword<'a> {
     /// Keep the password.
     Same,
     /// Remove the password.
@@ -130,7 +130,7 @@ impl Renewals {
 
 impl Api {
     /// Authenticates a request and returns the verified caller. Called first on all routes that require credentials.
-    pub async fn authenticate_caller(&self, context: &Context<'_>) -> Result<Caller, FailedRequest> {
+    pub(crate) async fn authenticate_caller(&self, context: &Context<'_>) -> Result<Caller, FailedRequest> {
         let access = &self.0.access;
         let mut context = context.clone();
         context.caller = access.verified_caller(&context).await?;
@@ -144,7 +144,7 @@ impl Api {
     }
 
     /// Fast path of [`authenticate_caller`](Self::authenticate_caller) for a token or certificate that is valid in the local state.
-    pub fn knows_token(&self, caller: &Caller) -> bool {
+    pub(crate) fn knows_token(&self, caller: &Caller) -> bool {
         let is_known = (caller.token().is_some() || caller.certificate_user().is_some()) && self.knows(caller);
         if is_known {
             self.note_use(caller);
@@ -153,13 +153,13 @@ impl Api {
     }
 
     /// Returns whether the local state contains this user. The result must not be revealed to clients.
-    pub fn user_exists(&self, name: &str) -> bool {
+    pub(crate) fn user_exists(&self, name: &str) -> bool {
         let node = self.0.access.authorized_node(&Caller::Local, Request::Identity);
         node.is_ok_and(|node| node.reader().user(name).is_some())
     }
 
     /// Returns a login token for a user's password or token. Ignores the caller in `context`.
-    pub async fn login(
+    pub(crate) async fn login(
         &self,
         context: &Context<'_>,
         user: &str,
@@ -253,7 +253,7 @@ impl Api {
     }
 
     /// Changes a user's own password. Requires the old password and no permission.
-    pub async fn change_password(&self, context: &Context<'_>, user: &str, old: &str, new: &str) -> Result<AuthDone, FailedRequest> {
+    pub(crate) async fn change_password(&self, context: &Context<'_>, user: &str, old: &str, new: &str) -> Result<AuthDone, FailedRequest> {
         let access = &self.0.access;
         // Prevents guessing the passwords of other users through this route.
         access.admit(context, Request::Account(user)).await?;
@@ -298,7 +298,7 @@ impl Api {
     }
 
     /// Keeps renewing the token of a stream until the receiver is dropped. Returns `None` if the token is not renewable.
-    pub fn keep_token_alive(&self, caller: &Caller) -> Option<oneshot::Receiver<()>> {
+    pub(crate) fn keep_token_alive(&self, caller: &Caller) -> Option<oneshot::Receiver<()>> {
         self.0.access.renewed_token(caller)?;
         let (mut open, stream) = oneshot::channel();
         let (api, caller) = (self.clone(), caller.clone());

@@ -1,14 +1,14 @@
 //! Backups: a snapshot of the state, streamed with checksums.
 
 use bytes::Bytes;
+use metcd_storage::snapshot::SnapshotWriter;
 
 use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
 use super::{Api, Request, Unavailable, WatchPermit, blocking};
-use crate::snapshot::SnapshotWriter;
 
 /// A backup stream. Chunks are produced on demand, so memory use is bounded.
-pub struct Backup {
+pub(crate) struct Backup {
     /// An open backup pins history, so it counts toward `limits.max_watchers`.
     permit: WatchPermit,
     caller: Caller,
@@ -19,7 +19,7 @@ pub struct Backup {
 }
 
 impl Api {
-    pub async fn backup(&self, context: &Context<'_>) -> Result<Backup, FailedRequest> {
+    pub(crate) async fn backup(&self, context: &Context<'_>) -> Result<Backup, FailedRequest> {
         let permit = self.backup_permit(&context.caller)?;
         let view = self.0.access.backup(context).await?;
         Ok(Backup {
@@ -34,17 +34,17 @@ impl Api {
 
 impl Backup {
     /// Returns the revision of the snapshot.
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
     /// Returns the estimated size. The exact size is known only at the end.
-    pub fn estimated_bytes(&self) -> u64 {
+    pub(crate) fn estimated_bytes(&self) -> u64 {
         self.estimated_bytes
     }
 
     /// Returns the next chunk, or `None` at the end. After an error the trailer is missing, so the file cannot be restored.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, FailedRequest> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, FailedRequest> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
         let access = self.permit.access();
         access.authorized_node(&self.caller, Request::Backup)?;

@@ -1,9 +1,15 @@
-//! The memory for the keys that a command deletes or selects, under the rule of [`crate::resources::turns`].
+//! The memory for the keys that a command deletes or selects, under the rule of [`metcd_core::resources::turns`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use metcd_core::resources::Shortage;
+use metcd_core::resources::turns::{DELETED_KEY_BYTES, SMALL_DELETION_BYTES, SMALL_READ_BYTES, TOMBSTONE_BYTES, deletion_bytes};
+use metcd_core::state::command::{Body, DeleteRange, Evict, SortBy, Txn, TxnOp, TxnOpBody};
+use metcd_core::state::lease::MAX_ATOMIC_KEYS;
+use metcd_core::state::reader::{RangeQuery, StateReader};
+use metcd_core::state::{DEFAULT_GET_LIMIT, RESPONSE_OVERHEAD};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::oneshot::{self, Sender};
 use tokio::time::{Instant, sleep_until};
@@ -13,13 +19,7 @@ use super::error::{FailedRequest, RequestError};
 use super::node::Node;
 use super::scans::{Admit, Scans, Threads, blocking, wait_until};
 use super::txn::FEW_KEYS;
-use crate::replication::raft_loop::{NodeShared, Stages};
-use crate::resources::Shortage;
-use crate::resources::turns::{DELETED_KEY_BYTES, SMALL_DELETION_BYTES, SMALL_READ_BYTES, TOMBSTONE_BYTES, deletion_bytes};
-use crate::state::command::{Body, DeleteRange, Evict, SortBy, Txn, TxnOp, TxnOpBody};
-use crate::state::lease::MAX_ATOMIC_KEYS;
-use crate::state::reader::{RangeQuery, StateReader};
-use crate::state::{DEFAULT_GET_LIMIT, RESPONSE_OVERHEAD};
+use crate::raft_loop::{NodeShared, Stages};
 
 /// The number of keys from which the length of all keys in a range is estimated.
 const SAMPLE_KEYS: usize = 16;
@@ -222,12 +222,11 @@ fn bytes_of_range(reader: &StateReader, delete: &DeleteRange) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
-
     use super::*;
-    use crate::state::State;
-    use crate::state::command::{Command, EntryPayload, KeySpan, MemberRecord, Put};
-    use crate::storage::store::MemoryStore;
+    use metcd_core::kv_store::MemoryStore;
+    use metcd_core::state::State;
+    use metcd_core::state::command::{Command, EntryPayload, KeySpan, MemberRecord, Put};
+    use prost::Message as _;
 
     #[test]
     fn sample_of_a_list_without_values_is_short_and_gives_the_same_selection() {

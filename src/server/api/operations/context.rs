@@ -4,16 +4,16 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use metcd_core::state::auth::Credentials;
+use metcd_core::state::outcome::Success;
 use tokio::time::Instant;
 
 use super::error::{FailedRequest, RequestError};
-use crate::replication::raft_loop::Stages;
-use crate::state::auth::Credentials;
-use crate::state::outcome::Success;
+use crate::raft_loop::Stages;
 
 /// The identity that a request claims. [`super::access`] verifies it and checks its permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Caller {
+pub(crate) enum Caller {
     /// No credentials.
     #[default]
     Anonymous,
@@ -25,18 +25,18 @@ pub enum Caller {
 
 impl Caller {
     /// Returns a caller that presents this token.
-    pub fn with_token(token: &str) -> Caller {
+    pub(crate) fn with_token(token: &str) -> Caller {
         Caller::Known(Arc::new(Credentials::new(None, token)))
     }
 
     /// Returns the ID of the presented token, without verifying it.
-    pub fn token(&self) -> Option<u64> {
+    pub(crate) fn token(&self) -> Option<u64> {
         self.credentials().and_then(Credentials::token_id)
     }
 
     /// Replaces an anonymous caller by the user of the client certificate, if the connection has one.
     #[must_use]
-    pub fn or_certificate(self, certificate_user: Option<&Arc<Credentials>>) -> Caller {
+    pub(crate) fn or_certificate(self, certificate_user: Option<&Arc<Credentials>>) -> Caller {
         match (self, certificate_user) {
             (Caller::Anonymous, Some(credentials)) => Caller::Known(credentials.clone()),
             (caller, _) => caller,
@@ -44,12 +44,12 @@ impl Caller {
     }
 
     /// Returns the common name of the client certificate, if the certificate identifies this caller.
-    pub fn certificate_user(&self) -> Option<&str> {
+    pub(crate) fn certificate_user(&self) -> Option<&str> {
         self.credentials()?.certificate_user()
     }
 
     /// Returns the user name that came with an unverified password.
-    pub fn password_user(&self) -> Option<&str> {
+    pub(crate) fn password_user(&self) -> Option<&str> {
         self.password().map(|(user, _)| user)
     }
 
@@ -68,27 +68,27 @@ impl Caller {
 
 /// Response extension with the caller that the request authenticated.
 #[derive(Debug, Clone)]
-pub struct Authenticated(pub Caller);
+pub(crate) struct Authenticated(pub Caller);
 
 /// Request extension of a login. The handler stores the user name from the body, so that the audit log has it after a failure.
 #[derive(Debug, Clone, Default)]
-pub struct ClaimedUser(Arc<OnceLock<String>>);
+pub(crate) struct ClaimedUser(Arc<OnceLock<String>>);
 
 impl ClaimedUser {
     /// Stores the name. Only the first call has an effect.
-    pub fn set(&self, user: &str) {
+    pub(crate) fn set(&self, user: &str) {
         self.0.get_or_init(|| user.to_owned());
     }
 
     /// Returns the name, or `None` if the request failed before its body was parsed.
-    pub fn get(&self) -> Option<&str> {
+    pub(crate) fn get(&self) -> Option<&str> {
         self.0.get().map(String::as_str)
     }
 }
 
 /// Caller, deadline and options of a request.
 #[derive(Debug, Clone)]
-pub struct Context<'a> {
+pub(crate) struct Context<'a> {
     /// The claimed identity.
     pub caller: Caller,
     /// The client address, if known. Used to limit password checks.
@@ -127,7 +127,7 @@ impl Context<'_> {
 
 /// Required consistency of a read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Consistency {
+pub(crate) struct Consistency {
     /// Read the local state without a quorum. The default is a linearizable read.
     pub serializable: bool,
     /// Wait until the member has applied this revision.
@@ -136,7 +136,7 @@ pub struct Consistency {
 
 impl Consistency {
     /// Requires at least the revision of an earlier response, which may have come from another member.
-    pub fn follow(&mut self, revision: u64) {
+    pub(crate) fn follow(&mut self, revision: u64) {
         // A linearizable read already covers every revision that was returned.
         if self.serializable {
             self.min_revision = self.min_revision.max(revision);
@@ -146,7 +146,7 @@ impl Consistency {
 
 /// Identifies a write, so that it is applied once. A retry returns the first result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct IdempotencyKey {
+pub(crate) struct IdempotencyKey {
     /// Chosen by the client: 1 to 64 printable ASCII characters.
     pub key: String,
     /// Digest of the request. Reusing the key with another digest is an error.
@@ -155,7 +155,7 @@ pub struct IdempotencyKey {
 
 /// The result of a successful write.
 #[derive(Debug, Clone, PartialEq)]
-pub struct WriteResult<T> {
+pub(crate) struct WriteResult<T> {
     /// The revision of the write, or the current revision if nothing changed.
     pub revision: u64,
     /// The result is that of an earlier request with the same idempotency key.
@@ -165,7 +165,7 @@ pub struct WriteResult<T> {
 }
 
 /// The result of a write that can fail.
-pub type Written<T> = Result<WriteResult<T>, FailedRequest>;
+pub(crate) type Written<T> = Result<WriteResult<T>, FailedRequest>;
 
 impl WriteResult<Success> {
     /// Extracts the result type of the command. A mismatch is a bug, and the client gets an unknown outcome.

@@ -1,14 +1,14 @@
 //! Request errors, and whether a failed write can still be applied.
 
 use bytes::Bytes;
+use metcd_core::kv_store::StoreError;
+use metcd_core::replica::LeaderError;
+use metcd_core::resources::Shortage;
+use metcd_core::state::StateError;
+use metcd_core::state::outcome::{AuthError, CommandError};
+use metcd_core::state::reader::ReadError;
 
-use crate::replication::raft_loop::{ProposeError, TimeoutCause, Unavailable};
-use crate::replication::replica::LeaderError;
-use crate::resources::Shortage;
-use crate::state::StateError;
-use crate::state::outcome::{AuthError, CommandError};
-use crate::state::reader::ReadError;
-use crate::storage::store::StoreError;
+use crate::raft_loop::{ProposeError, TimeoutCause, Unavailable};
 
 /// The lists of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +22,6 @@ pub enum TxnList {
 
 /// The cause of a failed request. Each API layer maps it to its own codes and messages. [`outcome`](Self::outcome) is common to all.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum RequestError {
     /// The replicated state does not allow the request.
     State(CommandError),
@@ -87,7 +86,7 @@ impl RequestError {
     }
 
     /// Returns the error of a member that cannot serve the request yet.
-    pub fn not_ready(reason: impl Into<String>) -> RequestError {
+    pub(crate) fn not_ready(reason: impl Into<String>) -> RequestError {
         RequestError::Unavailable(Unavailable::NotReady(reason.into()))
     }
 
@@ -140,7 +139,7 @@ impl RequestError {
 
 /// A request error with its response metadata.
 #[derive(Debug, Clone, PartialEq)]
-pub struct FailedRequest {
+pub(crate) struct FailedRequest {
     pub rejection: RequestError,
     /// The revision at which the request failed, if any.
     pub revision: Option<u64>,
@@ -150,7 +149,7 @@ pub struct FailedRequest {
 
 impl FailedRequest {
     /// Returns the cause if it concerns credentials, permissions, users, roles or tokens.
-    pub fn auth_error(&self) -> Option<&AuthError> {
+    pub(crate) fn auth_error(&self) -> Option<&AuthError> {
         let RequestError::State(CommandError::Auth(error)) = &self.rejection else {
             return None;
         };

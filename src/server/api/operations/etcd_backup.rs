@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use metcd_storage::snapshot::etcd::{Chunk, Export, NoAdministrator, STORAGE_VERSION};
+
 use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
 use super::{Api, Request, Unavailable, WatchPermit, blocking};
-use crate::snapshot::etcd::{Chunk, Export, NoAdministrator, STORAGE_VERSION};
 
 /// While clients write, a backup pauses this many times as long as it works.
 const PAUSE_FACTOR: u32 = 9;
@@ -14,7 +15,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason why a backup did not start.
 #[derive(Debug)]
-pub enum EtcdBackupError {
+pub(crate) enum EtcdBackupError {
     /// An error that any request can have.
     Failed(FailedRequest),
     /// The restored etcd would lock out all administrators.
@@ -28,7 +29,7 @@ impl From<FailedRequest> for EtcdBackupError {
 }
 
 /// A backup stream. Chunks are produced on demand, so memory use is bounded.
-pub struct EtcdBackup {
+pub(crate) struct EtcdBackup {
     /// An open backup pins history, so it counts toward `limits.max_watchers`.
     permit: WatchPermit,
     caller: Caller,
@@ -40,7 +41,7 @@ pub struct EtcdBackup {
 
 impl Api {
     /// Starts a backup. After quorum loss, it contains the local state, because `etcdctl` has no option for that case.
-    pub async fn etcd_backup(&self, context: &Context<'_>) -> Result<EtcdBackup, EtcdBackupError> {
+    pub(crate) async fn etcd_backup(&self, context: &Context<'_>) -> Result<EtcdBackup, EtcdBackupError> {
         let permit = self.backup_permit(&context.caller)?;
         let access = &self.0.access;
         tokio::select! {
@@ -67,10 +68,10 @@ impl Api {
 
 impl EtcdBackup {
     /// The storage version of the file.
-    pub const VERSION: &str = STORAGE_VERSION;
+    pub(crate) const VERSION: &str = STORAGE_VERSION;
 
     /// Returns the next chunk, which can be empty, or `None` at the end. After an error the checksum is missing, so etcd rejects the file.
-    pub async fn next(&mut self) -> Result<Option<Chunk>, FailedRequest> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Chunk>, FailedRequest> {
         let Some(mut export) = self.export.take() else { return Ok(None) };
         let access = self.permit.access();
         access.authorized_node(&self.caller, Request::Backup)?;

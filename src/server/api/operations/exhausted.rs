@@ -4,18 +4,18 @@
 
 use std::time::Duration;
 
+use metcd_core::resources::Shortage;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Api, CommandError, RequestError};
-use crate::resources::Shortage;
 
 /// Time after its last rejection for which a limit counts as exhausted. Also the minimum time between two of its log lines.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
 
 /// A capacity that clients can use up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Limit {
+pub(crate) enum Limit {
     /// Records of idempotency keys or client sessions.
     Idempotency,
     /// Writes that wait for their result.
@@ -50,7 +50,7 @@ impl Limit {
     ];
 
     /// Returns the name in the status and in metrics.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Limit::Idempotency => "idempotency",
             Limit::PendingWrites => "pending_writes",
@@ -65,7 +65,7 @@ impl Limit {
     }
 
     /// Returns the effect and the remedy.
-    pub fn detail(self) -> &'static str {
+    pub(crate) fn detail(self) -> &'static str {
         match self {
             Limit::Idempotency => {
                 "the idempotency table is full, writes with a new key fail: reduce idempotency.retain, or raise idempotency.max_entries"
@@ -154,7 +154,7 @@ impl Api {
     }
 
     /// Follows the number of connections that the listener has rejected, until the future is dropped.
-    pub async fn count_rejected_connections(self, total: impl Fn() -> u64) {
+    pub(crate) async fn count_rejected_connections(self, total: impl Fn() -> u64) {
         let mut counted = 0;
         let mut ticker = tokio::time::interval(Duration::from_secs(1));
         loop {

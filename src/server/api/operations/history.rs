@@ -1,18 +1,19 @@
 //! Reads for browsing: folder listings and change history.
 
+use metcd_core::state::folders::{FolderPage, FolderQuery};
+use metcd_core::state::history::{HistoryPage, HistoryQuery};
+use metcd_core::state::reader::StateReader;
+use metcd_core::state::watch::PrevValues;
+
 use super::Api;
 use super::context::Context;
 use super::error::FailedRequest;
 use super::request::Request;
 use super::scans::memory_of;
-use crate::state::folders::{FolderPage, FolderQuery};
-use crate::state::history::{HistoryPage, HistoryQuery};
-use crate::state::reader::StateReader;
-use crate::state::watch::PrevValues;
 
 impl Api {
     /// Lists keys under a prefix up to their next delimiter. `encode` encodes the response on the reading thread.
-    pub async fn folders<T: Send + 'static>(
+    pub(crate) async fn folders<T: Send + 'static>(
         &self,
         context: &Context<'_>,
         query: FolderQuery,
@@ -28,17 +29,7 @@ impl Api {
     }
 
     /// Lists the retained changes in a key range, newest first.
-    pub async fn history<T: Send + 'static>(
-        &self,
-        context: &Context<'_>,
-        query: HistoryQuery,
-        encode: impl FnOnce(HistoryPage) -> T + Send + 'static,
-    ) -> Result<T, FailedRequest> {
-        self.history_with(context, query, PrevValues::Loaded, encode).await
-    }
-
-    /// Like [`history`](Self::history), and can omit the previous values.
-    pub async fn history_with<T: Send + 'static>(
+    pub(crate) async fn history<T: Send + 'static>(
         &self,
         context: &Context<'_>,
         query: HistoryQuery,

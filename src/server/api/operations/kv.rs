@@ -1,19 +1,21 @@
 //! Put, delete and get of a single key.
 
+use metcd_core::state::command::{Body, Delete, Put};
+use metcd_core::state::outcome::{DeleteResult, KeyValue, PutResult, Success};
+use metcd_core::state::reader::StateReader;
+use metcd_storage::store::StoreBackend;
+
 use super::Api;
 use super::context::{Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::request::Request;
 use super::scans::memory_of;
-use crate::config::{LimitsConfig, StoreBackend};
-use crate::state::command::{Body, Delete, Put};
-use crate::state::outcome::{DeleteResult, KeyValue, PutResult, Success};
-use crate::state::reader::StateReader;
+use crate::config::LimitsConfig;
 
 pub const MAX_KEY_BYTES: usize = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GetResult {
+pub(crate) struct GetResult {
     /// The revision of the read.
     pub revision: u64,
     /// `None` if the key does not exist.
@@ -29,7 +31,7 @@ pub fn check_key(key: &[u8]) -> Result<(), RequestError> {
 }
 
 /// Checks a key against [`MAX_KEY_BYTES`].
-pub fn check_key_size(key: &[u8]) -> Result<(), RequestError> {
+pub(crate) fn check_key_size(key: &[u8]) -> Result<(), RequestError> {
     if key.len() > MAX_KEY_BYTES {
         return Err(RequestError::KeyTooLarge { bytes: key.len() });
     }
@@ -37,14 +39,14 @@ pub fn check_key_size(key: &[u8]) -> Result<(), RequestError> {
 }
 
 impl Api {
-    pub async fn put(&self, context: &Context<'_>, put: Put, idempotency: Option<IdempotencyKey>) -> Written<PutResult> {
+    pub(crate) async fn put(&self, context: &Context<'_>, put: Put, idempotency: Option<IdempotencyKey>) -> Written<PutResult> {
         check_put(&put, &self.0.config.limits)?;
         let applied = self.write(context, Body::Put(put), idempotency, Success::into_put).await?;
         self.0.access.scans.count(memory_of(&applied.result.prev));
         Ok(applied)
     }
 
-    pub async fn delete(&self, context: &Context<'_>, delete: Delete, idempotency: Option<IdempotencyKey>) -> Written<DeleteResult> {
+    pub(crate) async fn delete(&self, context: &Context<'_>, delete: Delete, idempotency: Option<IdempotencyKey>) -> Written<DeleteResult> {
         check_key(&delete.key)?;
         let applied = self.write(context, Body::Delete(delete), idempotency, Success::into_delete).await?;
         self.0.access.scans.count(memory_of(&applied.result.prev));
@@ -52,7 +54,7 @@ impl Api {
     }
 
     /// Reads a key at the given revision, or at the current revision.
-    pub async fn get(&self, context: &Context<'_>, key: &[u8], revision: Option<u64>) -> Result<GetResult, FailedRequest> {
+    pub(crate) async fn get(&self, context: &Context<'_>, key: &[u8], revision: Option<u64>) -> Result<GetResult, FailedRequest> {
         self.0.access.reach(context, revision).await?;
         let find = |reader: &StateReader| reader.get(key, revision);
         let (revision, kv) = self.0.access.find(context, Request::Key(key), find).await??;

@@ -3,32 +3,34 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use metcd_client::v1;
+use metcd_core::replica::{LeaderReply, LeaderRequest};
+use metcd_core::state::auth::AuthError;
+use metcd_core::state::auth::share::Tier;
+use metcd_core::state::command::{Body, LeaseGrant, LeaseRevoke};
+use metcd_core::state::lease::MAX_ATOMIC_KEYS;
+use metcd_core::state::outcome::{LeaseGrantResult, Success};
+use metcd_core::state::reader::LeaseInfo;
+use metcd_core::state::{ASSIGNED_LEASE_IDS, StateReader, level};
 
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::member::odd_reply;
 use super::request::Request;
 use super::{Api, CommandError};
-use crate::replication::replica::{LeaderReply, LeaderRequest};
-use crate::state::StateReader;
-use crate::state::auth::AuthError;
-use crate::state::auth::share::Tier;
-use crate::state::command::{Body, LeaseGrant, LeaseRevoke};
-use crate::state::lease::MAX_ATOMIC_KEYS;
-use crate::state::level;
-use crate::state::outcome::{LeaseGrantResult, Success};
-use crate::state::reader::LeaseInfo;
-use crate::v1::ASSIGNED_LEASE_IDS;
+
+// Clients recognize an assigned ID by its range.
+const _: () = assert!(ASSIGNED_LEASE_IDS.start == v1::ASSIGNED_LEASE_IDS.start && ASSIGNED_LEASE_IDS.end == v1::ASSIGNED_LEASE_IDS.end);
 
 /// Maximum TTL of a lease: 285 years, as in etcd.
-pub const MAX_TTL: Duration = Duration::from_secs(9_000_000_000);
+pub(crate) const MAX_TTL: Duration = Duration::from_secs(9_000_000_000);
 
 /// Maximum number of leases of a user without permission on any key. Such a user cannot attach keys.
 const MAX_UNPRIVILEGED_LEASES: u64 = 100;
 
 /// The leases at a revision of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leases {
+pub(crate) struct Leases {
     /// The revision of the read.
     pub revision: u64,
     /// Sorted by ID.
@@ -37,7 +39,7 @@ pub struct Leases {
 
 /// One lease at a revision of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lease {
+pub(crate) struct Lease {
     /// The revision of the read.
     pub revision: u64,
     /// ID and granted TTL.
@@ -50,7 +52,7 @@ pub struct Lease {
 
 impl Api {
     /// Grants a lease with a TTL of 1 ms to [`MAX_TTL`]. If `id` is 0, the cluster assigns the ID.
-    pub async fn grant_lease(
+    pub(crate) async fn grant_lease(
         &self,
         context: &Context<'_>,
         mut grant: LeaseGrant,
@@ -101,7 +103,7 @@ impl Api {
     }
 
     /// Revokes a lease and returns the number of deleted keys.
-    pub async fn revoke_lease(&self, context: &Context<'_>, id: u64, idempotency: Option<IdempotencyKey>) -> Written<u64> {
+    pub(crate) async fn revoke_lease(&self, context: &Context<'_>, id: u64, idempotency: Option<IdempotencyKey>) -> Written<u64> {
         let revoke = Body::LeaseRevoke(LeaseRevoke { id });
         let mut revoked = self.write(context, revoke, idempotency, Success::into_lease_revoke).await?;
         if revoked.result > MAX_ATOMIC_KEYS as u64 {
@@ -116,12 +118,12 @@ impl Api {
     }
 
     /// Renews a lease and returns its granted TTL in milliseconds. `left_ms` caps the new remaining TTL.
-    pub async fn keep_lease_alive(&self, context: &Context<'_>, id: u64, left_ms: Option<u64>) -> Result<u64, FailedRequest> {
+    pub(crate) async fn keep_lease_alive(&self, context: &Context<'_>, id: u64, left_ms: Option<u64>) -> Result<u64, FailedRequest> {
         let request = LeaderRequest::KeepAlive { lease: id, left_ms };
         Ok(self.ask_about_lease(context, request).await?.0)
     }
 
-    pub async fn leases(&self, context: &Context<'_>) -> Result<Leases, FailedRequest> {
+    pub(crate) async fn leases(&self, context: &Context<'_>) -> Result<Leases, FailedRequest> {
         let find = |reader: &StateReader| Leases {
             revision: reader.revision(),
             leases: reader.leases(),
@@ -130,7 +132,7 @@ impl Api {
     }
 
     /// Returns a lease, optionally with its keys. A linearizable read also gets the remaining TTL from the leader.
-    pub async fn lease(&self, context: &Context<'_>, id: u64, wants_keys: bool) -> Result<Lease, FailedRequest> {
+    pub(crate) async fn lease(&self, context: &Context<'_>, id: u64, wants_keys: bool) -> Result<Lease, FailedRequest> {
         let reader = self.0.access.read(context, Request::Lease(id)).await?;
         let revision = reader.revision();
         let info = reader

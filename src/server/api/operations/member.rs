@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use metcd_core::consensus::{Impairment, PeerProgress};
+use metcd_core::replica::{LeaderReply, LeaderRequest, NewMember};
+use metcd_core::state::command::{Body, MemberRecord, MemberRole, MemberUpdate};
+use metcd_core::state::{LogPosition, level};
 use tokio::time::Instant;
 use url::Url;
 
@@ -13,18 +17,13 @@ use super::node::{Alarms, Node};
 use super::request::Request;
 use super::{Api, TimeoutCause, Unavailable};
 use crate::config::PlainHttp;
-use crate::replication::consensus::Impairment;
-use crate::replication::consensus::PeerProgress;
-use crate::replication::replica::{LeaderReply, LeaderRequest, NewMember};
-use crate::state::command::{Body, MemberRecord, MemberRole, MemberUpdate};
-use crate::state::{LogPosition, level};
 
 /// Time for which a request for the versions or the alarms waits for a peer.
 const PEER_WITHIN: Duration = Duration::from_secs(1);
 
 /// The member list according to this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Members {
+pub(crate) struct Members {
     pub cluster_id: u64,
     /// The leader, if known.
     pub leader: Option<u64>,
@@ -63,7 +62,7 @@ pub struct Health {
 
 /// The result of a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Changed {
+pub(crate) struct Changed {
     pub id: u64,
     /// The state of the change.
     pub progress: Progress,
@@ -73,7 +72,7 @@ pub struct Changed {
 
 /// The state of a membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
+pub(crate) enum Progress {
     /// The change is applied.
     Done,
     /// The change was already in effect.
@@ -83,7 +82,7 @@ pub enum Progress {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leader {
+pub(crate) struct Leader {
     pub id: u64,
     /// The leader's term.
     pub term: u64,
@@ -93,7 +92,7 @@ pub struct Leader {
 
 impl Api {
     /// Lists the members. A linearizable read also gets their health from the leader.
-    pub async fn members(&self, context: &Context<'_>) -> Result<Members, FailedRequest> {
+    pub(crate) async fn members(&self, context: &Context<'_>) -> Result<Members, FailedRequest> {
         let reader = self.0.access.read(context, Request::Members).await?;
         let node = self.0.access.authorized_node(&context.caller, Request::Members)?;
         // A serializable read must work without a leader.
@@ -122,14 +121,14 @@ impl Api {
     }
 
     /// Lists the members in the local state, without a request to the leader.
-    pub fn known_members(&self, context: &Context<'_>) -> Result<Vec<Member>, FailedRequest> {
+    pub(crate) fn known_members(&self, context: &Context<'_>) -> Result<Vec<Member>, FailedRequest> {
         let reader = self.0.access.authorized_node(&context.caller, Request::Members)?.reader();
         let applied = reader.applied();
         Ok(reader.members().into_iter().map(|record| self.describe(record, &applied)).collect())
     }
 
     /// Asks each member for its release. The version of a member that does not respond is `None`.
-    pub async fn versions(&self, context: &Context<'_>, members: &Members) -> Result<Vec<Option<String>>, FailedRequest> {
+    pub(crate) async fn versions(&self, context: &Context<'_>, members: &Members) -> Result<Vec<Option<String>>, FailedRequest> {
         let node = self.0.access.authorized_node(&context.caller, Request::Members)?;
         let timeout = PEER_WITHIN.min(context.deadline.saturating_duration_since(Instant::now()));
         // A silent peer does not make this member slow.
@@ -171,7 +170,7 @@ impl Api {
     }
 
     /// Adds a member as a learner. If it is to be a voter, it is promoted automatically.
-    pub async fn add_member(&self, context: &Context<'_>, member: NewMember) -> Result<Changed, FailedRequest> {
+    pub(crate) async fn add_member(&self, context: &Context<'_>, member: NewMember) -> Result<Changed, FailedRequest> {
         self.check_witness_level(context, &member).await?;
         let is_new_directory = member.id.is_none() && member.voter && member.incarnation.is_some_and(|incarnation| incarnation != 0);
         let request = match self.0.config.cluster.replace_lost_members && is_new_directory {
@@ -196,7 +195,7 @@ impl Api {
     }
 
     /// Replaces a member with a new member.
-    pub async fn replace_member(&self, context: &Context<'_>, remove: u64, add: NewMember) -> Result<Changed, FailedRequest> {
+    pub(crate) async fn replace_member(&self, context: &Context<'_>, remove: u64, add: NewMember) -> Result<Changed, FailedRequest> {
         self.check_witness_level(context, &add).await?;
         let reply = self.0.access.ask_leader(context, LeaderRequest::Replace { remove, add }).await?;
         let (id, progress) = if let LeaderReply::Underway { id } = reply {
@@ -214,14 +213,14 @@ impl Api {
     }
 
     /// Promotes a learner to voter.
-    pub async fn promote_member(&self, context: &Context<'_>, id: u64) -> Result<Changed, FailedRequest> {
+    pub(crate) async fn promote_member(&self, context: &Context<'_>, id: u64) -> Result<Changed, FailedRequest> {
         self.0.access.ask_leader(context, LeaderRequest::Promote { id }).await?;
         self.applied_here(context.deadline).await?;
         self.changed(id, Progress::Done)
     }
 
     /// Updates the record of a member. `given_urls` are the peer URLs of the request, with their schemes.
-    pub async fn update_member(
+    pub(crate) async fn update_member(
         &self,
         context: &Context<'_>,
         update: MemberUpdate,
@@ -235,7 +234,7 @@ impl Api {
 
     /// Rejects the peer URLs of an update or of a new member if they have another scheme than the cluster. A record has no scheme, and the
     /// member would be isolated.
-    pub async fn check_scheme(
+    pub(crate) async fn check_scheme(
         &self,
         context: &Context<'_>,
         update: Option<&MemberUpdate>,
@@ -276,7 +275,7 @@ impl Api {
     }
 
     /// Removes a member. With `force`, the removal may cause quorum loss.
-    pub async fn remove_member(&self, context: &Context<'_>, id: u64, force: bool) -> Result<(), FailedRequest> {
+    pub(crate) async fn remove_member(&self, context: &Context<'_>, id: u64, force: bool) -> Result<(), FailedRequest> {
         self.0.access.ask_leader(context, LeaderRequest::Remove { id, force }).await?;
         // A removed member cannot complete a read barrier.
         if id != self.id() {
@@ -286,7 +285,7 @@ impl Api {
     }
 
     /// Returns the current leader.
-    pub async fn leader(&self, context: &Context<'_>) -> Result<Leader, FailedRequest> {
+    pub(crate) async fn leader(&self, context: &Context<'_>) -> Result<Leader, FailedRequest> {
         self.0.access.read(context, Request::Members).await?;
         let node = self.0.access.authorized_node(&context.caller, Request::Members)?;
         let status = node.status();
@@ -295,7 +294,7 @@ impl Api {
     }
 
     /// Transfers leadership to another member.
-    pub async fn transfer_leadership(&self, context: &Context<'_>, to: u64) -> Result<Leader, FailedRequest> {
+    pub(crate) async fn transfer_leadership(&self, context: &Context<'_>, to: u64) -> Result<Leader, FailedRequest> {
         let reply = self.0.access.ask_leader(context, LeaderRequest::Transfer { to }).await?;
         let LeaderReply::Transferred { id, term } = reply else {
             return Err(odd_reply(&reply));

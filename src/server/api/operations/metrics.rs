@@ -6,12 +6,12 @@ use super::context::Caller;
 use super::error::FailedRequest;
 use super::request::Request;
 use super::{Api, KeySpan, RangeQuery, blocking};
-use crate::replication::raft_loop::HistogramView;
-use crate::replication::transport::PeerMetrics;
+use crate::raft_loop::HistogramView;
+use crate::transport::PeerMetrics;
 
 /// Metrics that are not part of [`super::Status`].
 #[derive(Debug, Clone)]
-pub struct MemberMetrics {
+pub(crate) struct MemberMetrics {
     /// Duration of log appends, including the sync.
     pub wal_appends: HistogramView,
     /// Duration of log syncs.
@@ -58,7 +58,7 @@ pub struct MemberMetrics {
 
 impl Api {
     /// Returns the current metrics.
-    pub fn metrics(&self, caller: &Caller) -> Result<MemberMetrics, FailedRequest> {
+    pub(crate) fn metrics(&self, caller: &Caller) -> Result<MemberMetrics, FailedRequest> {
         let node = self.0.access.authorized_node(caller, Request::Figures)?;
         let shared = node.shared();
         let (wal, metrics) = (&shared.metrics.wal, &shared.metrics);
@@ -88,7 +88,7 @@ impl Api {
         })
     }
 
-    /// Returns 100 if the store has filled the memory. A further field of [`MemberMetrics`] would break its literals in other crates.
+    /// Returns 100 if the store has filled the memory.
     pub(crate) fn store_memory_percent(&self, caller: &Caller) -> Result<u64, FailedRequest> {
         let node = self.0.access.authorized_node(caller, Request::Figures)?;
         Ok(node.shared().resources.memory.read().percent)
@@ -99,7 +99,7 @@ impl Api {
     }
 
     /// Returns the number of keys in the local state. The count does not scan them.
-    pub async fn count_keys(&self, caller: &Caller) -> Result<u64, FailedRequest> {
+    pub(crate) async fn count_keys(&self, caller: &Caller) -> Result<u64, FailedRequest> {
         let reader = self.0.access.authorized_node(caller, Request::Figures)?.reader().clone();
         let query = RangeQuery {
             count_only: true,

@@ -27,7 +27,7 @@ mod lock;
 mod logins;
 mod member;
 mod metrics;
-pub mod node;
+pub(crate) mod node;
 mod passwords;
 mod permissions;
 mod permits;
@@ -53,71 +53,77 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use self::access::AuthorizedNode;
-pub use self::auth::{AuthStatus, NewToken};
-pub use self::authentication::{LoginLifetime, NewPassword};
+pub(crate) use self::auth::{AuthStatus, NewToken};
+pub(crate) use self::authentication::{LoginLifetime, NewPassword};
 use self::authentication::{Renewals, TokenTimes};
-pub use self::backup::Backup;
-pub use self::context::{Authenticated, Caller, ClaimedUser, Consistency, Context, IdempotencyKey, WriteResult, Written};
-pub use self::error::{FailedRequest, Outcome, RequestError, TxnList};
-pub use self::etcd_backup::{EtcdBackup, EtcdBackupError};
-pub use self::exhausted::Limit;
-pub use self::kv::{GetResult, MAX_KEY_BYTES, check_key, check_key_size};
-pub use self::lease::{Lease, Leases, MAX_TTL};
+pub(crate) use self::context::{Authenticated, Caller, ClaimedUser, Consistency, Context, IdempotencyKey, WriteResult, Written};
+pub(crate) use self::error::{FailedRequest, Outcome, RequestError, TxnList};
+pub(crate) use self::etcd_backup::{EtcdBackup, EtcdBackupError};
+pub(crate) use self::exhausted::Limit;
+pub(crate) use self::kv::{GetResult, check_key_size};
+pub use self::kv::{MAX_KEY_BYTES, check_key};
+pub(crate) use self::lease::{Leases, MAX_TTL};
+pub use self::lock::Claim;
 use self::lock::QueueReads;
-pub use self::lock::{Acquired, Claim, Dialect, EntryId, Fence, Held, Lock, LockError, LockPage, Queue, Tenure};
+pub(crate) use self::lock::{Acquired, Dialect, EntryId, Fence, Held, Lock, LockError, Queue, Tenure};
 use self::logins::Logins;
-pub use self::member::{Changed, Health, Leader, Member, Members, Progress};
-pub use self::metrics::MemberMetrics;
+pub(crate) use self::member::{Changed, Leader, Progress};
+pub use self::member::{Health, Member};
+pub(crate) use self::metrics::MemberMetrics;
 pub(crate) use self::node::Alarms;
 use self::node::Node;
-pub use self::node::NodeStatus;
+pub(crate) use self::node::NodeStatus;
 use self::permits::{Permit, Permits};
 pub(crate) use self::quote::shortened;
-pub use self::range::{CHUNK_BYTES, RangeStream};
-pub(crate) use self::range::{Chunk, LargePage, Listed};
-pub use self::request::Request;
-pub use self::samples::Sample;
+pub use self::range::Listed;
+pub(crate) use self::range::{Chunk, LargePage, RangeStream};
+pub(crate) use self::request::Request;
+pub(crate) use self::samples::Sample;
 use self::samples::Samples;
 use self::scans::blocking;
 pub use self::status::Status;
-pub use self::top::{Load, Top};
+pub(crate) use self::top::Load;
+pub(crate) use self::txn::MAX_TXN_DEPTH;
+pub use self::txn::changes_each_key_once;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub(crate) use self::txn::check_txn;
-pub use self::txn::{MAX_TXN_DEPTH, changes_each_key_once};
 pub(crate) use self::txn::{TxnLengths, max_unchecked_elements};
-pub use self::watch::{NewWatch, Watch};
+pub use self::usage::{usage_query, usage_response};
+pub(crate) use self::watch::{NewWatch, Watch};
 use crate::config::Config;
-pub use crate::replication::consensus::{Impairment, PeerProgress, Role};
-pub use crate::replication::raft_loop::{BackupStatus, Histogram, HistogramView, StageTimes, Stages, TimeoutCause, Unavailable, WalShare};
-pub use crate::replication::replica::NewMember;
-pub use crate::replication::transport::{PeerMetrics, StreamMetrics};
-pub(crate) use crate::state::auth::command::AuthChange;
-pub use crate::state::auth::command::{DeleteNamed, Permission, PermissionType as KeyAccess, PutRole, PutUser, RoleNames};
-pub(crate) use crate::state::auth::etcd_role_names;
-pub use crate::state::auth::needs::BuiltIn;
-pub use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
-use crate::state::auth::share::{Consumer, Tier};
-pub use crate::state::auth::{ANONYMOUS, AuthDone, AuthError, Credentials, Needed};
-use crate::state::command::Body;
-pub use crate::state::command::{
+pub use crate::raft_loop::Unavailable;
+pub(crate) use crate::raft_loop::{BackupStatus, Histogram, StageTimes, Stages, TimeoutCause, WalShare};
+pub(crate) use crate::transport::{PeerMetrics, StreamMetrics};
+pub use metcd_core::consensus::Impairment;
+pub(crate) use metcd_core::consensus::{PeerProgress, Role};
+pub(crate) use metcd_core::replica::NewMember;
+pub(crate) use metcd_core::state::auth::command::{
+    AuthChange, DeleteNamed, Permission, PermissionType as KeyAccess, PutRole, PutUser, RoleNames,
+};
+pub(crate) use metcd_core::state::auth::etcd_role_names;
+pub(crate) use metcd_core::state::auth::needs::BuiltIn;
+pub(crate) use metcd_core::state::auth::reader::{RoleInfo, UserInfo};
+use metcd_core::state::auth::share::{Consumer, Tier};
+pub(crate) use metcd_core::state::auth::{ANONYMOUS, AuthDone, AuthError, Credentials, Needed};
+use metcd_core::state::command::Body;
+pub(crate) use metcd_core::state::command::{
     Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, FEATURE_LEVEL, KeySpan, LeaseGrant, MemberUpdate, Put,
     RevisionFilter, SetQuota, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
 };
-pub use crate::state::folders::{FolderPage, FolderQuery};
-pub use crate::state::history::{HistoryPage, HistoryQuery, PastChange};
-pub(crate) use crate::state::listing::KeyShape;
-use crate::state::outcome::Success;
-pub use crate::state::outcome::{
-    CommandError, ConflictCode, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, TxnResponse, TxnResult,
+pub(crate) use metcd_core::state::folders::{FolderPage, FolderQuery};
+pub(crate) use metcd_core::state::history::{HistoryPage, HistoryQuery};
+pub(crate) use metcd_core::state::listing::KeyShape;
+use metcd_core::state::outcome::Success;
+pub(crate) use metcd_core::state::outcome::{
+    CommandError, ConflictCode, DeleteRangeResult, DeleteResult, KeyValue, PutResult, TxnResponse, TxnResult,
 };
-pub use crate::state::quota::QuotaReport;
-pub use crate::state::reader::{LeaseInfo, RangePage, RangeQuery};
-pub use crate::state::usage::{Amount, Usage, UsageEntry, UsageQuery};
-pub use crate::state::watch::{Changes, Encoded, Event, EventKind, PrevValues, RevisionEvents, WatchFilter, WatchMark};
+pub(crate) use metcd_core::state::reader::{LeaseInfo, RangePage, RangeQuery};
+pub(crate) use metcd_core::state::usage::UsageQuery;
+pub(crate) use metcd_core::state::watch::{Changes, Encoded, Event, EventKind, PrevValues, RevisionEvents, WatchFilter, WatchMark};
 
 /// Authentication settings that do not come from the replicated state.
 #[derive(Debug, Clone, Default)]
-pub struct Administration {
+pub(crate) struct Administration {
     /// Hash of `admin-token` in the data directory.
     pub local_token: Option<[u8; 32]>,
     /// Set while the cluster requires authentication and this member has not loaded the users. All requests fail until then.
@@ -126,7 +132,7 @@ pub struct Administration {
 
 /// The operations available to the API layers. Cheap to clone.
 #[derive(Clone)]
-pub struct Api(Arc<Inner>);
+pub(crate) struct Api(Arc<Inner>);
 
 struct Inner {
     access: AuthorizedNode,
@@ -148,7 +154,7 @@ struct Inner {
 
 impl Api {
     /// Creates the API for a running node.
-    pub fn new(node: Node, config: Arc<Config>, administration: Administration) -> Api {
+    pub(crate) fn new(node: Node, config: Arc<Config>, administration: Administration) -> Api {
         let Administration { local_token, awaits_auth } = administration;
         Api(Arc::new(Inner {
             access: AuthorizedNode::new(node, &config, awaits_auth),
@@ -166,13 +172,13 @@ impl Api {
     }
 
     /// Returns the deadline of a request. The timeout defaults to `limits.request_timeout` and is capped at `limits.max_timeout`.
-    pub fn deadline(&self, arrived: Instant, timeout: Option<Duration>) -> Instant {
+    pub(crate) fn deadline(&self, arrived: Instant, timeout: Option<Duration>) -> Instant {
         let limits = &self.0.config.limits;
         arrived + timeout.unwrap_or(limits.request_timeout).min(limits.max_timeout)
     }
 
     /// Returns the context of a linearizable request with the default timeout.
-    pub fn context<'a>(&self, caller: Caller, address: Option<IpAddr>, arrived: Instant, stages: &'a Stages) -> Context<'a> {
+    pub(crate) fn context<'a>(&self, caller: Caller, address: Option<IpAddr>, arrived: Instant, stages: &'a Stages) -> Context<'a> {
         Context {
             caller,
             address,
@@ -183,7 +189,7 @@ impl Api {
     }
 
     /// Returns the number of open watches, long polls and backups.
-    pub fn watchers(&self) -> usize {
+    pub(crate) fn watchers(&self) -> usize {
         self.0.watches.in_use() + self.0.backups.in_use()
     }
 

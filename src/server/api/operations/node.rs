@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use metcd_core::consensus::proposals::{Gate, Proposal};
+use metcd_core::consensus::{Impairment, PeerProgress, Role};
+use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
+use metcd_core::resources::Shortage;
+use metcd_core::state::auth::command::CallerId;
+use metcd_core::state::command::{Body, Command, Idempotency, MemberRole};
+use metcd_core::state::outcome::{CommandError, CommandResult};
+use metcd_core::state::{SnapshotView, StateReader, facts};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::readiness::{self, NotReady, Observed};
-use crate::replication::consensus::proposals::{Gate, Proposal};
-use crate::replication::consensus::{Impairment, PeerProgress, Role};
-use crate::replication::raft_loop::{ApplyTimes, Event, NodeShared, Phase, ProposeError, Reply, Stages, TimeoutCause, Unavailable};
-use crate::replication::replica::{LeaderError, LeaderReply, LeaderRequest};
-use crate::replication::transport::{PeerMetrics, Transport};
-use crate::resources::Shortage;
-use crate::state::auth::command::CallerId;
-use crate::state::command::{Body, Command, Idempotency, MemberRole};
-use crate::state::outcome::{CommandError, CommandResult};
-use crate::state::{SnapshotView, StateReader, facts};
+use crate::raft_loop::{ApplyTimes, Event, NodeShared, Phase, ProposeError, Reply, Stages, TimeoutCause, Unavailable};
+use crate::transport::{PeerMetrics, Transport};
 
 /// The conditions under which a member rejects requests. Peers exchange them as JSON.
 #[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
@@ -74,7 +74,7 @@ pub struct NodeStatus {
 
 /// Handle to a running member. Cheap to clone.
 #[derive(Clone)]
-pub struct Node {
+pub(crate) struct Node {
     shared: Arc<NodeShared>,
     transport: Transport,
 }
@@ -90,27 +90,27 @@ impl Drop for CancelOnDrop<'_> {
 
 impl Node {
     /// Creates a handle from the shared state of a running member.
-    pub fn new(shared: Arc<NodeShared>, transport: Transport) -> Node {
+    pub(crate) fn new(shared: Arc<NodeShared>, transport: Transport) -> Node {
         Node { shared, transport }
     }
 
     /// Returns the ID of this member.
-    pub fn id(&self) -> u64 {
+    pub(crate) fn id(&self) -> u64 {
         self.shared.id
     }
 
     /// Returns the state reader. Call [`ensure_serving`](Self::ensure_serving) before serving a read without a barrier.
-    pub fn reader(&self) -> &StateReader {
+    pub(crate) fn reader(&self) -> &StateReader {
         &self.shared.reader
     }
 
     /// Returns the state that the member's threads share.
-    pub fn shared(&self) -> &Arc<NodeShared> {
+    pub(crate) fn shared(&self) -> &Arc<NodeShared> {
         &self.shared
     }
 
     /// Asks a peer for its release. Returns `None` if it does not respond in time.
-    pub async fn version_of(&self, peer_url: &str, timeout: Duration) -> Option<String> {
+    pub(crate) async fn version_of(&self, peer_url: &str, timeout: Duration) -> Option<String> {
         let table = self.transport.fetch_members(peer_url, timeout).await.ok()?;
         table["version"].as_str().map(str::to_owned)
     }
@@ -134,12 +134,12 @@ impl Node {
     }
 
     /// Returns the number of pending proposals and its limit, `raft.proposal_queue`.
-    pub fn proposal_queue(&self) -> (usize, usize) {
+    pub(crate) fn proposal_queue(&self) -> (usize, usize) {
         (self.shared.waiting.count.load(Ordering::Relaxed), self.shared.waiting.max)
     }
 
     /// Proposes a command and waits until it is applied locally or `deadline` passes. Records the latency breakdown in `stages`.
-    pub async fn propose(
+    pub(crate) async fn propose(
         &self,
         body: Body,
         idempotency: Option<Idempotency>,
@@ -150,7 +150,7 @@ impl Node {
     }
 
     /// Like [`propose`](Self::propose), on behalf of `caller`. The queue may exceed `raft.proposal_queue` by `reserve`.
-    pub async fn propose_as(
+    pub(crate) async fn propose_as(
         &self,
         caller: Option<CallerId>,
         reserve: usize,
@@ -231,12 +231,12 @@ impl Node {
     }
 
     /// Returns the send queue metrics of each peer, ordered by ID.
-    pub fn peer_queues(&self) -> Vec<PeerMetrics> {
+    pub(crate) fn peer_queues(&self) -> Vec<PeerMetrics> {
         self.transport.metrics()
     }
 
     /// Returns the number of plaintext peer connections in a cluster that otherwise uses TLS.
-    pub fn plain_peer_connections(&self) -> usize {
+    pub(crate) fn plain_peer_connections(&self) -> usize {
         self.transport.plain_connections()
     }
 
@@ -292,13 +292,13 @@ impl Node {
     }
 
     /// Waits until a local read is linearizable: joins the next ReadIndex round and waits for its index to be applied (rule 16).
-    pub async fn read_barrier(&self, deadline: Instant) -> Result<(), Unavailable> {
+    pub(crate) async fn read_barrier(&self, deadline: Instant) -> Result<(), Unavailable> {
         self.shared.read_barrier(deadline).await
     }
 
     /// Returns a consistent view of the state for a backup. After a [`read_barrier`](Self::read_barrier), the view contains all previously
     /// acknowledged writes.
-    pub async fn snapshot_view(&self, deadline: Instant) -> Result<SnapshotView, Unavailable> {
+    pub(crate) async fn snapshot_view(&self, deadline: Instant) -> Result<SnapshotView, Unavailable> {
         self.shared.serving()?;
         self.shared.check_store()?;
         let (reply, view) = oneshot::channel();
@@ -311,18 +311,18 @@ impl Node {
     }
 
     /// Fails if this member must not serve requests, because it is quarantined, installing a snapshot or not in the cluster.
-    pub fn ensure_serving(&self) -> Result<(), Unavailable> {
+    pub(crate) fn ensure_serving(&self) -> Result<(), Unavailable> {
         self.shared.serving()?;
         self.shared.ensure_caught_up()
     }
 
     /// Executes a request on the leader, locally or through the peer transport.
-    pub async fn call_leader(&self, request: LeaderRequest, deadline: Instant) -> Result<LeaderReply, LeaderError> {
+    pub(crate) async fn call_leader(&self, request: LeaderRequest, deadline: Instant) -> Result<LeaderReply, LeaderError> {
         self.request(request, deadline, None).await
     }
 
     /// Executes a request of the member `from` if this member is the leader. It is not relayed any further.
-    pub async fn execute_relayed(&self, from: u64, request: LeaderRequest, deadline: Instant) -> Result<LeaderReply, LeaderError> {
+    pub(crate) async fn execute_relayed(&self, from: u64, request: LeaderRequest, deadline: Instant) -> Result<LeaderReply, LeaderError> {
         self.request(request, deadline, Some(from)).await
     }
 
@@ -342,7 +342,7 @@ impl Node {
     }
 
     /// The last published status.
-    pub fn status(&self) -> NodeStatus {
+    pub(crate) fn status(&self) -> NodeStatus {
         let published = self.shared.published();
         let view = &published.view;
         let stats = self.shared.metrics.wal.stats();
@@ -404,7 +404,7 @@ impl Node {
     }
 
     /// Resolves when shutdown begins. Long polls and watches then fail with `shutting_down`.
-    pub async fn shutting_down(&self) {
+    pub(crate) async fn shutting_down(&self) {
         let mut phases = self.shared.phases();
         // An error means that the member has already stopped.
         let _ = phases.wait_for(|phase| *phase != Phase::Running).await;

@@ -16,6 +16,8 @@ use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
 use futures_util::FutureExt as _;
 use futures_util::future::{Shared, WeakShared};
+use metcd_core::state::auth::is_bcrypt;
+use metcd_core::state::auth::reader::KnownPassword;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -25,8 +27,6 @@ use self::priority::Allowance;
 use self::queue::{FairQueue, Source};
 use super::context::Context;
 use super::error::{FailedRequest, RequestError};
-use crate::state::auth::is_bcrypt;
-use crate::state::auth::reader::KnownPassword;
 
 /// Longer passwords add cost and no security.
 pub(super) const MAX_PASSWORD_BYTES: usize = 1024;

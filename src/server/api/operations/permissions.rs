@@ -1,11 +1,12 @@
 //! The permissions that each request requires. Commands are covered by [`facts::needs`], which apply also uses. No other code defines
 //! requirements.
 
+use metcd_core::replica::{LeaderRequest, NewMember};
+use metcd_core::state::auth::command::PermissionType;
+use metcd_core::state::auth::needs::{BuiltIn, Need, Span};
+use metcd_core::state::facts;
+
 use super::request::Request;
-use crate::replication::replica::{LeaderRequest, NewMember};
-use crate::state::auth::command::PermissionType;
-use crate::state::auth::needs::{BuiltIn, Need, Span};
-use crate::state::facts;
 
 /// Calls `need` for each requirement of a request. Stops at the first error.
 pub(super) fn of_request<'a, E>(request: Request<'a>, need: &mut dyn FnMut(Need<'a>) -> Result<(), E>) -> Result<(), E> {

@@ -1,14 +1,13 @@
 //! Counts the watches and pending proposals of each user. [`Tier::admits`] defines the shares.
 //!
-//! [`Tier::admits`]: crate::state::auth::share::Tier::admits
+//! [`Tier::admits`]: metcd_core::state::auth::share::Tier::admits
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
+use metcd_core::state::auth::share::Consumer;
 use parking_lot::Mutex;
-
-use crate::state::auth::share::Consumer;
 
 /// The permits in use for one resource.
 #[derive(Default)]

@@ -7,6 +7,11 @@ use std::time::Duration;
 
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, stream};
+use metcd_core::resources::responses::SMALL_BYTES;
+use metcd_core::state::command::{Body, DeleteRange};
+use metcd_core::state::listing::{EncodedLen, KeptKeys, Listing, RangeSummary};
+use metcd_core::state::outcome::{DeleteRangeResult, KeyValue, Success};
+use metcd_core::state::reader::{Pin, RangePage, RangeQuery, ReadError, StateReader};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -18,17 +23,12 @@ use super::request::Request;
 use super::scans::{Admit, Threads, memory_of};
 use super::{Api, Unavailable};
 use crate::listener::{Charge, ResponseBudget};
-use crate::replication::raft_loop::NodeShared;
-use crate::resources::responses::SMALL_BYTES;
-use crate::state::command::{Body, DeleteRange};
-use crate::state::listing::{EncodedLen, KeptKeys, Listing, RangeSummary};
-use crate::state::outcome::{DeleteRangeResult, KeyValue, Success};
-use crate::state::reader::{Pin, RangePage, RangeQuery, ReadError, StateReader};
+use crate::raft_loop::NodeShared;
 
 /// Maximum number of keys in a chunk of a stream.
 const CHUNK_KEYS: usize = 512;
 /// Approximate size limit of the keys and values in a chunk of a stream.
-pub const CHUNK_BYTES: usize = 256 << 10;
+pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 /// The size of a chunk while memory is scarce. It is so small that its read never waits.
 const SCARCE_CHUNK_BYTES: usize = 16 << 10;
 /// The largest chunk of a page. Large chunks save handovers between threads.
@@ -53,7 +53,7 @@ fn page_chunk_bytes(budget: &ResponseBudget) -> u64 {
 }
 
 /// The result of [`Api::list`].
-pub(crate) enum Listed<T> {
+pub enum Listed<T> {
     Whole(T),
     Large(Box<LargePage>),
 }
@@ -67,7 +67,7 @@ enum Found<T> {
 impl Api {
     /// Reads a whole page of a range. Reading and encoding a large page is slow, so both the read and `encode` run on the blocking thread
     /// pool, unless the range is a single key.
-    pub async fn range<T: Send + 'static>(
+    pub(crate) async fn range<T: Send + 'static>(
         &self,
         context: &Context<'_>,
         query: RangeQuery,
@@ -207,7 +207,7 @@ impl Api {
 
     /// Streams a range, or its first `limit` keys, at one revision. The revision is protected from compaction for `limits.max_stream`. A
     /// slower stream continues until the revision is compacted.
-    pub async fn stream_range(
+    pub(crate) async fn stream_range(
         &self,
         context: &Context<'_>,
         mut query: RangeQuery,
@@ -235,7 +235,7 @@ impl Api {
     }
 
     /// Deletes a range of at most `limits.max_range_delete` keys. Overwrites the limits in `delete`.
-    pub async fn delete_range(
+    pub(crate) async fn delete_range(
         &self,
         context: &Context<'_>,
         mut delete: DeleteRange,
@@ -265,7 +265,7 @@ async fn in_own_task<T: Send + 'static>(read: impl Future<Output = Result<T, Fai
 }
 
 /// A page whose key-values are still in the store. See [`hold`] for the protection of its revision.
-pub(crate) struct LargePage {
+pub struct LargePage {
     api: Api,
     reader: StateReader,
     pub(crate) summary: RangeSummary,
@@ -330,7 +330,7 @@ impl LargePage {
 }
 
 /// A stream of the pages of a range at one revision.
-pub struct RangeStream {
+pub(crate) struct RangeStream {
     api: Api,
     caller: Caller,
     revision: u64,
@@ -347,17 +347,17 @@ pub struct RangeStream {
 
 impl RangeStream {
     /// Returns the revision of all pages.
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
     /// Returns whether the stream has ended. If the last page has `more` set, the limit was reached.
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.is_over
     }
 
     /// Returns the next page. An error ends the stream.
-    pub async fn next(&mut self) -> Result<RangePage, FailedRequest> {
+    pub(crate) async fn next(&mut self) -> Result<RangePage, FailedRequest> {
         let page = self.read().await;
         match &page {
             Ok(page) => self.pass(page),

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use crate::replication::consensus::{CAUGHT_UP_ENTRIES, Impairment, Role, Stall};
-use crate::replication::raft_loop::Unavailable;
+use metcd_core::consensus::{CAUGHT_UP_ENTRIES, Impairment, Role, Stall};
+
+use crate::raft_loop::Unavailable;
 
 /// At a high rate, a short pause of apply leaves many entries on all members at once. So a lagging member must also have data of this age.
 const MAX_AGE: Duration = Duration::from_secs(4);
@@ -115,7 +116,7 @@ pub(super) fn judge(facts: Observed) -> Option<NotReady> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::consensus::Resource;
+    use metcd_core::consensus::Resource;
 
     type Change = fn(&mut Observed);
 

@@ -1,11 +1,11 @@
 //! The description of a request from which its permissions follow.
 
-use crate::replication::replica::LeaderRequest;
-use crate::state::command::{Body, KeySpan, Txn};
+use metcd_core::replica::LeaderRequest;
+use metcd_core::state::command::{Body, KeySpan, Txn};
 
 /// The part of a request that determines the required permissions.
 #[derive(Debug, Clone, Copy)]
-pub enum Request<'a> {
+pub(crate) enum Request<'a> {
     /// A command for the Raft log.
     Command(&'a Body),
     /// A request that the leader handles.

@@ -11,7 +11,7 @@ const ELECTIONS: u32 = 3;
 
 impl Api {
     /// Resolves when a stream or a wait that requires a leader must end. A stalled member knows the leader, but gets no changes from it.
-    pub async fn leader_lost(&self) {
+    pub(crate) async fn leader_lost(&self) {
         tokio::select! {
             () = self.leaderless() => {}
             _ = self.0.access.cut_off(false) => {}
@@ -19,7 +19,7 @@ impl Api {
     }
 
     /// Resolves after three election timeouts without a leader.
-    pub async fn leaderless(&self) {
+    pub(crate) async fn leaderless(&self) {
         let raft = &self.0.config.raft;
         let longest: Duration = raft.tick * raft.election_ticks as u32 * ELECTIONS;
         let mut leaderships = self.0.access.leaderships();

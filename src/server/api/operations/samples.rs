@@ -17,7 +17,7 @@ const MAX_SAMPLES: usize = 151;
 
 /// The status at one point in time.
 #[derive(Debug, Clone, Copy)]
-pub struct Sample {
+pub(crate) struct Sample {
     /// The time of the sample.
     pub at: Instant,
     /// The revision of the local state.
@@ -34,7 +34,7 @@ pub(super) struct Samples(Mutex<VecDeque<Sample>>);
 
 impl Api {
     /// Takes samples until the future is dropped.
-    pub async fn take_samples(self) {
+    pub(crate) async fn take_samples(self) {
         loop {
             // Fails only while the member loads the users.
             if let Ok(node) = self.0.access.authorized_node(&Caller::Local, Request::Status) {
@@ -59,7 +59,7 @@ impl Api {
     }
 
     /// Returns the samples of the last five minutes, oldest first.
-    pub fn samples(&self, caller: &Caller) -> Result<Vec<Sample>, FailedRequest> {
+    pub(crate) fn samples(&self, caller: &Caller) -> Result<Vec<Sample>, FailedRequest> {
         self.0.access.authorized_node(caller, Request::Status)?;
         Ok(self.0.samples.0.lock().iter().copied().collect())
     }

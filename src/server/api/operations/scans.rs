@@ -6,16 +6,16 @@
 
 use std::sync::Arc;
 
+use metcd_core::resources::responses::{self, SMALL_BYTES};
+use metcd_core::resources::turns::Turns;
+use metcd_core::state::command::SortBy;
+use metcd_core::state::outcome::KeyValue;
+use metcd_core::state::reader::{RangeQuery, ReadError, StateReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use super::error::{FailedRequest, RequestError};
 use crate::listener::{Admission, Charge, ResponseBudget};
-use crate::resources::responses::{self, SMALL_BYTES};
-use crate::resources::turns::Turns;
-use crate::state::command::SortBy;
-use crate::state::outcome::KeyValue;
-use crate::state::reader::{RangeQuery, ReadError, StateReader};
 
 /// A scan of this many keys is short.
 const FEW_KEYS: u64 = 256;
@@ -259,16 +259,14 @@ impl Scans {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
+    use super::*;
+    use metcd_core::kv_store::{MemoryStore, StoreError};
+    use metcd_core::state::State;
+    use metcd_core::state::command::{Body, Command, EntryPayload, KeySpan, MemberRecord, Put, Stamp};
+    use metcd_core::state::listing::KeptKeys;
     use prost::Message as _;
     use raft::eraftpb::Entry;
-
-    use super::*;
-    use crate::state::State;
-    use crate::state::command::{Body, Command, EntryPayload, KeySpan, MemberRecord, Put, Stamp};
-    use crate::state::listing::KeptKeys;
-    use crate::storage::store::{MemoryStore, StoreError};
+    use std::time::Duration;
 
     fn state_with(keys: u64) -> State {
         let mut state = State::open(Arc::new(MemoryStore::new())).unwrap();

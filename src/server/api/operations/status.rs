@@ -5,6 +5,9 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use metcd_core::consensus::stall_limit;
+use metcd_core::state::command::{Body, Compact, RevisionJump};
+use metcd_core::state::outcome::Success;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::context::{Caller, Context, IdempotencyKey, Written};
@@ -13,9 +16,6 @@ use super::node::NodeStatus;
 use super::readiness::NotReady;
 use super::request::Request;
 use super::{Api, BackupStatus, TimeoutCause, Unavailable, blocking};
-use crate::replication::consensus::stall_limit;
-use crate::state::command::{Body, Compact, RevisionJump};
-use crate::state::outcome::Success;
 
 /// Interval at which [`Api::ready`] looks for a fault while it waits for its read barrier. A leadership transfer takes less time.
 const FAULT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -63,7 +63,7 @@ impl NodeStatus {
     }
 
     /// Fails if the member is to become a voter and does not vote yet.
-    pub fn check_promotion(&self) -> Result<(), RequestError> {
+    pub(crate) fn check_promotion(&self) -> Result<(), RequestError> {
         match self.awaits_promotion {
             true => Err(RequestError::not_ready(NotReady::AwaitsPromotion.to_string())),
             false => Ok(()),
@@ -73,7 +73,7 @@ impl NodeStatus {
 
 impl Api {
     /// Returns the local status without contacting a peer.
-    pub fn status(&self, caller: &Caller) -> Result<Status, FailedRequest> {
+    pub(crate) fn status(&self, caller: &Caller) -> Result<Status, FailedRequest> {
         let node = self.0.access.authorized_node(caller, Request::Status)?;
         let reader = node.reader();
         let id = node.id();
@@ -99,18 +99,18 @@ impl Api {
 
     /// Waits until all members have published their names and feature levels, at most until 5 seconds after the start. etcd clients expect
     /// an initialized cluster.
-    pub async fn settle(&self) {
+    pub(crate) async fn settle(&self) {
         self.0.access.wait_for_members().await;
     }
 
     /// The definition of readiness for all probes, metrics and notifications: the member works, and it votes if it is to become a voter.
-    pub async fn ready(&self, status: &NodeStatus) -> Result<(), RequestError> {
+    pub(crate) async fn ready(&self, status: &NodeStatus) -> Result<(), RequestError> {
         self.works(status).await?;
         status.check_promotion()
     }
 
     /// Returns whether [`ready`](Self::ready) succeeds now.
-    pub async fn is_ready(&self) -> bool {
+    pub(crate) async fn is_ready(&self) -> bool {
         match self.status(&Caller::Local) {
             Ok(status) => self.ready(&status.node).await.is_ok(),
             Err(_) => false,
@@ -129,7 +129,7 @@ impl Api {
 
     /// Checks that this member completes reads and writes. `status` cannot show that the leader is unreachable or ahead, so the check
     /// includes a read barrier.
-    pub async fn works(&self, status: &NodeStatus) -> Result<(), RequestError> {
+    pub(crate) async fn works(&self, status: &NodeStatus) -> Result<(), RequestError> {
         status.check_faults()?;
         if self.0.config.node.witness {
             return Ok(());
@@ -153,7 +153,7 @@ impl Api {
     }
 
     /// Checks that this member serves serializable reads and is not about to shut down. Requires no leader.
-    pub fn ready_for_local_reads(&self) -> Result<(), RequestError> {
+    pub(crate) fn ready_for_local_reads(&self) -> Result<(), RequestError> {
         let node = self.0.access.authorized_node(&Caller::Local, Request::Leases);
         let node = node.map_err(|failed| failed.rejection)?;
         let life = &node.shared().life;
@@ -170,7 +170,7 @@ impl Api {
     }
 
     /// Like [`ready`](Self::ready), but waits until `deadline` for a leader, the catch-up and the first write. Requires no credentials.
-    pub async fn healthy(&self, deadline: Instant) -> Result<(), FailedRequest> {
+    pub(crate) async fn healthy(&self, deadline: Instant) -> Result<(), FailedRequest> {
         if !self.0.config.node.witness {
             self.0.access.catch_up(deadline).await?;
         }
@@ -185,24 +185,24 @@ impl Api {
     }
 
     /// Checks the permission for store maintenance. No work is needed, because space is reclaimed continuously.
-    pub async fn authorize_maintenance(&self, context: &Context<'_>) -> Result<(), FailedRequest> {
+    pub(crate) async fn authorize_maintenance(&self, context: &Context<'_>) -> Result<(), FailedRequest> {
         self.0.access.admit(context, Request::Maintenance).await.map(drop)
     }
 
     /// Compacts the history before a revision and returns the compacted revision.
-    pub async fn compact(&self, context: &Context<'_>, revision: u64, idempotency: Option<IdempotencyKey>) -> Written<u64> {
+    pub(crate) async fn compact(&self, context: &Context<'_>, revision: u64, idempotency: Option<IdempotencyKey>) -> Written<u64> {
         let compact = Body::Compact(Compact { revision });
         self.write(context, compact, idempotency, Success::into_compact).await
     }
 
     /// Jumps to a later revision, compacts all history and returns the compacted revision.
-    pub async fn leap(&self, context: &Context<'_>, revision: u64, idempotency: Option<IdempotencyKey>) -> Written<u64> {
+    pub(crate) async fn leap(&self, context: &Context<'_>, revision: u64, idempotency: Option<IdempotencyKey>) -> Written<u64> {
         let jump = Body::RevisionJump(RevisionJump { revision });
         self.write(context, jump, idempotency, Success::into_compact).await
     }
 
     /// Waits until this member has deleted the history that was compacted up to a revision.
-    pub async fn wait_collected(&self, context: &Context<'_>, revision: u64) -> Result<(), FailedRequest> {
+    pub(crate) async fn wait_collected(&self, context: &Context<'_>, revision: u64) -> Result<(), FailedRequest> {
         let node = self.0.access.authorized_node(&context.caller, Request::Status)?;
         // A list pins its revision at the pace of its client, for which this caller must not wait.
         let except_pinned = async {
@@ -218,7 +218,7 @@ impl Api {
     }
 
     /// Returns a revision (by default the current one) and the hash of the store at that revision. The hash is equal on all members.
-    pub async fn hash(&self, context: &Context<'_>, revision: Option<u64>) -> Result<(u64, u128), FailedRequest> {
+    pub(crate) async fn hash(&self, context: &Context<'_>, revision: Option<u64>) -> Result<(u64, u128), FailedRequest> {
         self.0.access.reach(context, revision).await?;
         let reader = self.0.access.read(context, Request::Hash).await?.clone();
         let hash = blocking(move || Ok(reader.hash(revision)?)).await?;

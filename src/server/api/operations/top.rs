@@ -6,21 +6,22 @@ use std::hash::Hash;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use metcd_core::state::auth::command::CallerId;
+use metcd_core::state::usage::{UsageQuery, child_len};
+
 use super::activity::{Sample, Samples, Scope};
 use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
 use super::kv::check_key_size;
 use super::request::Request;
 use super::{ANONYMOUS, Api, Unavailable, blocking};
-use crate::state::auth::command::CallerId;
-use crate::state::usage::{UsageQuery, child_len};
 
 /// The name of callers with the admin token of the data directory.
 const LOCAL: &str = "(local)";
 
 /// Estimated operations during an interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Load {
+pub(crate) struct Load {
     /// Puts, deletes and other commands.
     pub writes: u64,
     /// Size of the values in the puts.
@@ -39,7 +40,7 @@ impl Load {
 
 /// The result of [`Api::top`]. Each list has up to the limit of entries for each field of [`Load`], and is ordered by writes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Top {
+pub(crate) struct Top {
     /// All operations that the caller can see.
     pub total: Load,
     /// The keys that the caller can read.
@@ -54,7 +55,7 @@ pub struct Top {
 
 impl Api {
     /// Samples the requests to this member for `interval`. Needs no leader.
-    pub async fn top(&self, context: &Context<'_>, query: UsageQuery, interval: Duration) -> Result<Top, FailedRequest> {
+    pub(crate) async fn top(&self, context: &Context<'_>, query: UsageQuery, interval: Duration) -> Result<Top, FailedRequest> {
         check_key_size(&query.prefix)?;
         let access = &self.0.access;
         access.read_on(&context.caller, Request::Identity)?;

@@ -6,6 +6,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use metcd_core::state::command::{Body, Txn, TxnOp, TxnOpBody};
+use metcd_core::state::outcome::{CommandError, Success, TxnResponse, TxnResult};
+use metcd_core::state::reader::StateReader;
 
 use super::Api;
 use super::context::{Context, IdempotencyKey, WriteResult, Written};
@@ -14,9 +17,6 @@ use super::kv::{check_key, check_put};
 use super::request::Request;
 use super::scans::memory_of;
 use crate::config::{ETCD_RESPONSE_BYTES, LimitsConfig};
-use crate::state::command::{Body, Txn, TxnOp, TxnOpBody};
-use crate::state::outcome::{CommandError, Success, TxnResponse, TxnResult};
-use crate::state::reader::StateReader;
 
 /// Size limit of all get results in a transaction, equal to that of a list page. Larger request or value limits raise it.
 const MAX_ANSWER_BYTES: u64 = 16 << 20;
@@ -27,14 +27,14 @@ const MAX_APPLIED_ANSWER_BYTES: u64 = 128 << 20;
 /// `limits.max_range_delete` raises it.
 const MAX_KEYS: u64 = 1_000_000;
 /// Maximum nesting depth, including the outermost transaction. Must stay below the recursion limit of the log decoder.
-pub const MAX_TXN_DEPTH: usize = 16;
+pub(crate) const MAX_TXN_DEPTH: usize = 16;
 
 /// Reading up to this many keys is faster than waking a thread.
 pub(super) const FEW_KEYS: usize = 16;
 
 impl Api {
     /// Executes a transaction. Overwrites the limits in `txn`.
-    pub async fn txn(&self, context: &Context<'_>, mut txn: Txn, idempotency: Option<IdempotencyKey>) -> Written<TxnResult> {
+    pub(crate) async fn txn(&self, context: &Context<'_>, mut txn: Txn, idempotency: Option<IdempotencyKey>) -> Written<TxnResult> {
         check_txn(&mut txn, &self.0.config.limits)?;
         txn.max_response_bytes = self.response_limit(idempotency.as_ref());
         if self.0.config.as_etcd.is_some() && !only_reads(&txn) {
@@ -250,7 +250,7 @@ fn changes_once(list: TxnList, ops: &[TxnOp]) -> Result<(), RequestError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::command::{DeleteRange, KeySpan, Put, TxnGet};
+    use metcd_core::state::command::{DeleteRange, KeySpan, Put, TxnGet};
 
     fn limits() -> LimitsConfig {
         let second = std::time::Duration::from_secs(1);
@@ -376,15 +376,15 @@ mod tests {
         assert_eq!(check_txn(&mut nested(max + 1), &limits), Err(RequestError::TxnTooDeep { max }));
         let mut deepest = nested(max);
         check_txn(&mut deepest, &limits).unwrap();
-        let command = crate::state::command::Command {
+        let command = metcd_core::state::command::Command {
             body: Some(Body::Txn(deepest)),
             ..Default::default()
         };
-        let payload = crate::state::command::EntryPayload {
+        let payload = metcd_core::state::command::EntryPayload {
             commands: vec![command],
             ..Default::default()
         };
         let bytes = payload.encode_to_vec();
-        assert_eq!(crate::state::command::EntryPayload::decode(&bytes[..]), Ok(payload));
+        assert_eq!(metcd_core::state::command::EntryPayload::decode(&bytes[..]), Ok(payload));
     }
 }

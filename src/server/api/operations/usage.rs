@@ -2,6 +2,13 @@
 
 use std::sync::atomic::Ordering;
 
+use metcd_client::v1::usage as wire;
+use metcd_core::resources::StoreWarning;
+use metcd_core::state::command::{Body, KeySpan, SetQuota};
+use metcd_core::state::outcome::Success;
+use metcd_core::state::quota::QuotaReport;
+use metcd_core::state::reader::StateReader;
+use metcd_core::state::usage::{Amount, Usage, UsageQuery};
 use tokio::time::{Instant, timeout_at};
 
 use super::context::{Caller, Context, IdempotencyKey, Written};
@@ -9,13 +16,6 @@ use super::error::{FailedRequest, RequestError};
 use super::kv::check_key_size;
 use super::request::Request;
 use super::{Api, TimeoutCause, Unavailable, blocking};
-use crate::resources::StoreWarning;
-use crate::state::command::{Body, KeySpan, SetQuota};
-use crate::state::outcome::Success;
-use crate::state::quota::QuotaReport;
-use crate::state::reader::StateReader;
-use crate::state::usage::{Amount, Usage, UsageQuery};
-use crate::v1::usage as wire;
 
 /// Maximum number of quotas, because each change rewrites all of them.
 const MAX_QUOTAS: usize = 1000;
@@ -24,7 +24,7 @@ const TIMED_OUT: Unavailable = Unavailable::Timeout(TimeoutCause::Scan);
 
 impl Api {
     /// Returns the usage of a prefix. Requires read permission on the entire prefix. The scan stops at the deadline.
-    pub async fn usage(&self, context: &Context<'_>, query: UsageQuery) -> Result<Usage, FailedRequest> {
+    pub(crate) async fn usage(&self, context: &Context<'_>, query: UsageQuery) -> Result<Usage, FailedRequest> {
         check_key_size(&query.prefix)?;
         let span = KeySpan::prefix(&query.prefix);
         let client_deadline = context.queue_deadline();
@@ -86,7 +86,7 @@ impl Api {
     }
 
     /// Returns a revision and the quotas of the prefixes that the caller can read.
-    pub async fn quotas(&self, context: &Context<'_>) -> Result<(u64, Vec<QuotaReport>), FailedRequest> {
+    pub(crate) async fn quotas(&self, context: &Context<'_>) -> Result<(u64, Vec<QuotaReport>), FailedRequest> {
         let access = &self.0.access;
         let applied_index = access.read(context, Request::Identity).await?.applied_index();
         let quotas = &access.authorized_node(&context.caller, Request::Identity)?.shared().prefix_quotas;
@@ -103,7 +103,7 @@ impl Api {
     }
 
     /// Sets a quota, or removes it if `max_bytes` is 0.
-    pub async fn set_quota(&self, context: &Context<'_>, quota: SetQuota, idempotency: Option<IdempotencyKey>) -> Written<()> {
+    pub(crate) async fn set_quota(&self, context: &Context<'_>, quota: SetQuota, idempotency: Option<IdempotencyKey>) -> Written<()> {
         check_key_size(&quota.prefix)?;
         let access = &self.0.access;
         let known = access.read(context, Request::Maintenance).await?.quotas();
@@ -119,28 +119,37 @@ impl Api {
     }
 }
 
-impl From<Usage> for wire::Usage {
-    fn from(usage: Usage) -> wire::Usage {
-        let amount = |amount: Amount| wire::Amount {
-            keys: amount.keys,
-            live_bytes: amount.live_bytes,
-            history_bytes: amount.history_bytes,
-        };
-        let entries = usage.entries.into_iter().map(|entry| wire::UsageEntry {
-            name: if entry.is_key {
-                wire::Name::key(entry.name)
-            } else {
-                wire::Name::prefix(entry.name)
-            },
-            depth: entry.depth,
-            amount: amount(entry.amount),
-        });
-        wire::Usage {
-            revision: usage.revision,
-            compacted_revision: usage.compacted_revision,
-            total: amount(usage.total),
-            entries: entries.collect(),
-            omitted: usage.omitted,
-        }
+/// Converts the result of a scan to its response.
+pub fn usage_response(usage: Usage) -> wire::Usage {
+    let amount = |amount: Amount| wire::Amount {
+        keys: amount.keys,
+        live_bytes: amount.live_bytes,
+        history_bytes: amount.history_bytes,
+    };
+    let entries = usage.entries.into_iter().map(|entry| wire::UsageEntry {
+        name: if entry.is_key {
+            wire::Name::key(entry.name)
+        } else {
+            wire::Name::prefix(entry.name)
+        },
+        depth: entry.depth,
+        amount: amount(entry.amount),
+    });
+    wire::Usage {
+        revision: usage.revision,
+        compacted_revision: usage.compacted_revision,
+        total: amount(usage.total),
+        entries: entries.collect(),
+        omitted: usage.omitted,
+    }
+}
+
+/// Converts the query of a client to that of a scan.
+pub fn usage_query(query: wire::UsageQuery) -> UsageQuery {
+    UsageQuery {
+        prefix: query.prefix,
+        delimiter: query.delimiter,
+        depth: query.depth,
+        limit: query.limit,
     }
 }

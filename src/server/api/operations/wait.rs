@@ -1,5 +1,8 @@
 //! Long polls on a single key.
 
+use metcd_core::state::command::KeySpan;
+use metcd_core::state::reader::ReadError;
+use metcd_core::state::watch::WatchFilter;
 use tokio::time::{Instant, sleep_until};
 
 use super::context::{Caller, Context};
@@ -7,13 +10,10 @@ use super::error::FailedRequest;
 use super::kv::GetResult;
 use super::request::Request;
 use super::{Api, CommandError, Unavailable};
-use crate::state::command::KeySpan;
-use crate::state::reader::ReadError;
-use crate::state::watch::WatchFilter;
 
 impl Api {
     /// Returns the key after its first change after a revision, or `None` on timeout. Call [`get`](Api::get) first for the read barrier.
-    pub async fn next_change(
+    pub(crate) async fn next_change(
         &self,
         context: &Context<'_>,
         key: &[u8],
@@ -45,7 +45,7 @@ impl Api {
     }
 
     /// Returns the key after a change after a revision, or unchanged on timeout. `seen` is the result of the initial read.
-    pub async fn change_after(
+    pub(crate) async fn change_after(
         &self,
         context: &Context<'_>,
         key: &[u8],

@@ -5,15 +5,15 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use metcd_core::state::command::KeySpan;
+use metcd_core::state::watch::{Changes, PrevValues, WatchFilter, WatchMark, Watcher};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::context::{Caller, Consistency, Context};
 use super::error::{FailedRequest, RequestError};
 use super::request::Request;
 use super::{Api, Unavailable, WatchPermit};
-use crate::replication::raft_loop::Stages;
-use crate::state::command::KeySpan;
-use crate::state::watch::{Changes, PrevValues, WatchFilter, WatchMark, Watcher};
+use crate::raft_loop::Stages;
 
 /// Time for the read barrier of an idle watch. It outlasts an election. Clients expect a message within 15 s.
 const CURRENT_WITHIN: Duration = Duration::from_secs(3);
@@ -21,7 +21,7 @@ const CURRENT_WITHIN: Duration = Duration::from_secs(3);
 const BARRIER_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A requested watch that has not read the store yet.
-pub struct NewWatch {
+pub(crate) struct NewWatch {
     permit: WatchPermit,
     caller: Caller,
     address: Option<IpAddr>,
@@ -34,7 +34,7 @@ pub struct NewWatch {
 }
 
 /// An open watch.
-pub struct Watch {
+pub(crate) struct Watch {
     permit: WatchPermit,
     caller: Caller,
     span: KeySpan,
@@ -45,7 +45,7 @@ pub struct Watch {
 
 impl Api {
     /// Prepares a watch of the changes after a revision, by default the current one. [`NewWatch::open`] starts it.
-    pub fn watch(&self, context: &Context<'_>, filter: WatchFilter, after: Option<u64>) -> Result<NewWatch, FailedRequest> {
+    pub(crate) fn watch(&self, context: &Context<'_>, filter: WatchFilter, after: Option<u64>) -> Result<NewWatch, FailedRequest> {
         Ok(NewWatch {
             permit: self.watch_permit(&context.caller)?,
             caller: context.caller.clone(),
@@ -59,7 +59,7 @@ impl Api {
     }
 
     /// Prepares a watch that starts at a revision. For a future revision, the watch is silent until then.
-    pub fn watch_from(&self, context: &Context<'_>, filter: WatchFilter, revision: u64) -> Result<NewWatch, FailedRequest> {
+    pub(crate) fn watch_from(&self, context: &Context<'_>, filter: WatchFilter, revision: u64) -> Result<NewWatch, FailedRequest> {
         Ok(NewWatch {
             is_ahead: true,
             ..self.watch(context, filter, Some(revision.saturating_sub(1)))?
@@ -72,19 +72,19 @@ impl Api {
     }
 
     /// Like [`Watch::confirm`], for use while another task owns the watch.
-    pub fn confirm_watch(&self, caller: &Caller, span: &KeySpan) -> Result<(), FailedRequest> {
+    pub(crate) fn confirm_watch(&self, caller: &Caller, span: &KeySpan) -> Result<(), FailedRequest> {
         self.0.access.confirm(caller, Request::Range(span))
     }
 }
 
 impl NewWatch {
     /// See [`PrevValues`].
-    pub fn with_prev_values(self, prev_values: PrevValues) -> NewWatch {
+    pub(crate) fn with_prev_values(self, prev_values: PrevValues) -> NewWatch {
         NewWatch { prev_values, ..self }
     }
 
     /// Waits until the local state has the requested consistency. May be retried.
-    pub async fn ready(&self, deadline: Instant, stages: &Stages) -> Result<(), FailedRequest> {
+    pub(crate) async fn ready(&self, deadline: Instant, stages: &Stages) -> Result<(), FailedRequest> {
         let context = Context {
             caller: self.caller.clone(),
             address: self.address,
@@ -102,7 +102,7 @@ impl NewWatch {
         Ok(())
     }
 
-    pub fn open(self) -> Result<Watch, FailedRequest> {
+    pub(crate) fn open(self) -> Result<Watch, FailedRequest> {
         let span = self.filter.span.clone();
         let reader = self.permit.access().read_on(&self.caller, Request::Range(&span))?;
         let after = self.after.unwrap_or_else(|| reader.revision());
@@ -121,29 +121,29 @@ impl NewWatch {
     }
 
     /// Resolves when graceful shutdown begins.
-    pub async fn shutting_down(&self) {
+    pub(crate) async fn shutting_down(&self) {
         self.permit.access().shutting_down().await;
     }
 }
 
 impl Watch {
     /// Returns the revision after which the watch started.
-    pub fn after(&self) -> u64 {
+    pub(crate) fn after(&self) -> u64 {
         self.after
     }
 
     /// Returns the revision up to which all matching events were returned. Undefined until a future start revision is reached.
-    pub fn position(&self) -> u64 {
+    pub(crate) fn position(&self) -> u64 {
         self.watcher.position()
     }
 
     /// Returns a handle through which another task reads the position. See [`WatchMark::common_position`].
-    pub fn mark(&self) -> WatchMark {
+    pub(crate) fn mark(&self) -> WatchMark {
         self.watcher.mark()
     }
 
     /// Checks permissions again before buffered events are sent to a slow watcher.
-    pub fn confirm(&self) -> Result<(), FailedRequest> {
+    pub(crate) fn confirm(&self) -> Result<(), FailedRequest> {
         self.permit.access().confirm(&self.caller, Request::Range(&self.span))
     }
 
@@ -166,7 +166,7 @@ impl Watch {
 
     /// Like [`next`](Self::next), but `None` also means that this member is current. An isolated or stalled member has no events
     /// either, and its client must move to another member.
-    pub async fn next_if_current(&mut self, until: Instant) -> Result<Option<Changes>, FailedRequest> {
+    pub(crate) async fn next_if_current(&mut self, until: Instant) -> Result<Option<Changes>, FailedRequest> {
         let changes = self.next_unless_cut_off(until).await?;
         if changes.is_none() && !self.is_serializable {
             self.permit.access().require_recent_state(Instant::now() + CURRENT_WITHIN).await?;
@@ -185,7 +185,7 @@ impl Watch {
     }
 
     /// Returns the next events, or `None` at `until`. Cancel safe.
-    pub async fn next(&mut self, until: Instant) -> Result<Option<Changes>, FailedRequest> {
+    pub(crate) async fn next(&mut self, until: Instant) -> Result<Option<Changes>, FailedRequest> {
         let access = self.permit.access();
         let changes = tokio::select! {
             // After a blocked connection resumes, pending events take priority over a progress notification.

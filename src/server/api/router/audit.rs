@@ -19,7 +19,8 @@ use crate::api::http::credentials::basic_user;
 use crate::api::http::route::Route;
 use crate::api::{Authenticated, Caller, ClaimedUser};
 use crate::listener::Remote;
-use crate::telemetry::{AUDIT_TARGET, admit_rejection};
+use crate::telemetry::AUDIT_TARGET;
+use crate::telemetry::admit_rejection;
 
 /// A gRPC call that fails before its first message has this response header.
 const GRPC_STATUS: &str = "grpc-status";

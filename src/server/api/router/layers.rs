@@ -32,12 +32,12 @@ pub(super) struct ApiLayers {
 
 /// The API of a member that has started.
 #[derive(Clone)]
-pub struct Service(pub(super) Arc<ApiLayers>);
+pub(crate) struct Service(pub(super) Arc<ApiLayers>);
 
 impl Service {
     /// Creates the service from a validated configuration. `connections` holds the counters of the listener. Without `log`, `/debug/log`
     /// returns 404.
-    pub fn new(api: Api, config: Arc<Config>, connections: Arc<ServeStats>, log: Option<Arc<LogHandle>>) -> Service {
+    pub(crate) fn new(api: Api, config: Arc<Config>, connections: Arc<ServeStats>, log: Option<Arc<LogHandle>>) -> Service {
         Service(Arc::new(ApiLayers {
             http: Arc::new(App {
                 api: api.clone(),

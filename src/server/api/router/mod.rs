@@ -33,38 +33,35 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::Request;
 
-pub use self::layers::Service;
+pub(crate) use self::layers::Service;
 use self::pipeline::{Pipeline, ResponseFuture};
-pub use self::startup::Waiting;
+pub(crate) use self::startup::Waiting;
 use self::target::OnMetricsListener;
 use crate::api::etcd;
 use crate::config::Config;
 
 /// The service of the client listeners, from the start of the process to its end. Cheap to clone.
 #[derive(Clone)]
-pub struct ClientService(Arc<Pipeline>);
-
-/// The name of [`ClientService`] in 0.3.0.
-pub type Starting = ClientService;
+pub(crate) struct ClientService(Arc<Pipeline>);
 
 impl ClientService {
     /// Creates the service. `member` is 0 until the ID is known.
-    pub fn new(config: &Config, member: Arc<AtomicU64>) -> ClientService {
+    pub(crate) fn new(config: &Config, member: Arc<AtomicU64>) -> ClientService {
         ClientService(Arc::new(Pipeline::new(Arc::new(config.clone()), member)))
     }
 
     /// Forwards waiting and future requests to the started member.
-    pub fn started(&self, api: Service) {
+    pub(crate) fn started(&self, api: Service) {
         self.0.startup.end(Some(api.0));
     }
 
     /// Sets the reason that responses report until the member has started.
-    pub fn set_waiting(&self, waiting: Option<Waiting>) {
+    pub(crate) fn set_waiting(&self, waiting: Option<Waiting>) {
         *self.0.startup.waiting.lock() = waiting;
     }
 
     /// Fails waiting and future requests after a failed startup.
-    pub fn give_up(&self) {
+    pub(crate) fn give_up(&self) {
         self.0.startup.end(None);
     }
 }
@@ -95,7 +92,7 @@ where
 
 /// The service of `listen.metrics_urls`: only metrics and probes, without credentials.
 #[derive(Clone)]
-pub struct Monitoring(pub ClientService);
+pub(crate) struct Monitoring(pub ClientService);
 
 impl<B> tower::Service<Request<B>> for Monitoring
 where

@@ -320,7 +320,7 @@ impl Pipeline {
         // A member without the services of etcd still reports its health.
         if (is_witness || layers.is_none()) && etcd::is_health_check(&parts) {
             let api = layers.map(|layers| &layers.api);
-            return Box::pin(etcd::check_health_of(api, &parts.headers, body, timeout)).await;
+            return Box::pin(etcd::check_health(api, &parts.headers, body, timeout)).await;
         }
         if is_witness {
             return etcd::unavailable_for(&parts);

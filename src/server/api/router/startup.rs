@@ -33,7 +33,7 @@ const MAX_PROBLEM_BYTES: usize = 64 << 10;
 
 /// The first start waits for a peer or for an operator.
 #[derive(Clone)]
-pub struct Waiting {
+pub(crate) struct Waiting {
     /// The cause and the remedy.
     pub reason: String,
     /// The configuration for `/status` and `/metrics`. `None` if the cluster can require credentials.

@@ -1,9 +1,10 @@
 //! A seeded year of backups. Each selection sees only what the earlier ones have kept, and is compared with the complete history.
 
+use metcd_core::testing::random::Random;
+
 use super::super::catalog::Target;
 use super::super::names::Point;
 use super::*;
-use crate::testing::random::Random;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Trouble {

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use metcd_core::replica::admission::{PEER_URL_MISMATCH, REINCARNATED, UNKNOWN};
 use parking_lot::Mutex;
-
-use crate::replication::replica::admission::{PEER_URL_MISMATCH, REINCARNATED, UNKNOWN};
 
 /// A shorter series is normal while a member learns of a new peer. A longer gap ends a series.
 const LASTING: Duration = Duration::from_secs(5);

@@ -17,19 +17,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use metcd_client::{Client, Member};
+use metcd_core::replica::{self, Fatal};
+use metcd_core::state::StateReader;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::contacts::Contacts;
 use super::first_start::join;
 use super::{election_timeout, probe};
-use crate::client::{Client, Member};
 use crate::config::Config;
 use crate::datadir::origin::{CLAIM_NAME, Claim, Origin};
-use crate::replication::raft_loop::{CheckState, Event, NodeShared};
-use crate::replication::replica::{self, Fatal};
-use crate::replication::transport::Transport;
-use crate::state::StateReader;
+use crate::raft_loop::{CheckState, Event, NodeShared};
+use crate::transport::Transport;
 use claims::Listing;
 use rules::{Action, Local, Observations};
 
@@ -44,7 +44,7 @@ const FIRST_ELECTION_TIMEOUTS: u32 = 4;
 
 /// The signals between the check and the rest of the server.
 #[derive(Default)]
-pub struct Signals {
+pub(crate) struct Signals {
     /// Filled by the peer listener.
     pub contacts: Contacts,
     /// This member has created a cluster that [is unused](is_unused_cluster), and another cluster lists it. Or its conversion has got
@@ -53,7 +53,7 @@ pub struct Signals {
 }
 
 /// Whether this member created an empty cluster alone, and no client has changed it.
-pub fn is_unused_cluster(config: &Config, reader: &StateReader) -> bool {
+pub(crate) fn is_unused_cluster(config: &Config, reader: &StateReader) -> bool {
     is_unwritten(config, reader) && reader.members().len() == 1 && reader.removed().is_empty()
 }
 
@@ -69,7 +69,7 @@ fn is_unwritten(config: &Config, reader: &StateReader) -> bool {
 }
 
 /// The periodic check.
-pub struct Checker {
+pub(crate) struct Checker {
     config: Arc<Config>,
     origin: Origin,
     listing: Option<Listing>,
@@ -93,7 +93,13 @@ pub struct Checker {
 
 impl Checker {
     /// Publishes the first report.
-    pub fn new(config: Arc<Config>, cluster_id: u64, shared: Arc<NodeShared>, transport: Transport, signals: Arc<Signals>) -> Checker {
+    pub(crate) fn new(
+        config: Arc<Config>,
+        cluster_id: u64,
+        shared: Arc<NodeShared>,
+        transport: Transport,
+        signals: Arc<Signals>,
+    ) -> Checker {
         let stored = Claim::read(&config.node.data_dir);
         let listing = stored.clone().and_then(Listing::stored);
         if stored.is_some() && listing.is_none() {
@@ -122,7 +128,7 @@ impl Checker {
     }
 
     /// If the configuration is suspect, completes the first check before any request can be served.
-    pub async fn start(mut self, committed_index: u64) {
+    pub(crate) async fn start(mut self, committed_index: u64) {
         if self.local().is_suspect() {
             // After a timeout, a later check corrects the result.
             let _ = timeout(REPLAY_TIMEOUT, self.shared.reader.wait_applied(committed_index)).await;

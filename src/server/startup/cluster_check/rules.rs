@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use metcd_core::state::command::MemberRecord;
+
 use super::claims::Listing;
 use crate::config::advice::{
     JOIN_AFTER_ADD, JOIN_AND_SETTING, JOIN_OR_STAY_ALONE, JOIN_SETTING, JOIN_URL, MEMBER_LIST, MOVE_AND_JOIN, RECOVERY, SHOW_STATUS,
@@ -10,14 +12,13 @@ use crate::config::advice::{
 use crate::config::{Config, InitialMember};
 use crate::datadir::initial_cluster_id;
 use crate::datadir::origin::Origin;
-use crate::replication::raft_loop::CheckState;
-use crate::server::addresses::is_same_url;
-use crate::server::probe::{Contact, Remote};
-use crate::state::command::MemberRecord;
+use crate::raft_loop::CheckState;
+use crate::startup::addresses::is_same_url;
+use crate::startup::probe::{Contact, Remote};
 
 /// The consequence of a conflict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     Warn,
     Block,
     Exit,
@@ -25,7 +26,7 @@ pub enum Action {
 
 /// The probe results. Unreachable URLs have no entry.
 #[derive(Debug, Default)]
-pub struct Observations {
+pub(crate) struct Observations {
     /// By the expected member ID and the peer URL.
     pub peers: BTreeMap<(u64, String), Remote>,
     /// The URLs of `cluster.join` that lead to other clusters, with their cluster IDs.
@@ -40,7 +41,7 @@ pub struct Observations {
 
 impl Observations {
     /// Records a round of probes. `targets` is [`Local::peer_urls`].
-    pub fn record(&mut self, targets: BTreeSet<(u64, String)>, contacts: BTreeSet<Contact>, latest: BTreeMap<String, Remote>) {
+    pub(crate) fn record(&mut self, targets: BTreeSet<(u64, String)>, contacts: BTreeSet<Contact>, latest: BTreeMap<String, Remote>) {
         self.contacts = contacts;
         self.peers.retain(|target, _| targets.contains(target));
         for target in targets {
@@ -54,22 +55,22 @@ impl Observations {
     }
 
     /// Returns the responses of one cluster in the last round.
-    pub fn latest_of(&self, cluster_id: u64) -> impl Iterator<Item = &Remote> {
+    pub(crate) fn latest_of(&self, cluster_id: u64) -> impl Iterator<Item = &Remote> {
         self.latest.values().filter(move |remote| remote.cluster_id == cluster_id)
     }
 
     /// Returns the one of them with the newest member table.
-    pub fn newest_of(&self, cluster_id: u64) -> Option<&Remote> {
+    pub(crate) fn newest_of(&self, cluster_id: u64) -> Option<&Remote> {
         self.latest_of(cluster_id).max_by_key(|remote| remote.applied_index)
     }
 
     /// Returns the cluster that responded at a URL in the last round.
-    pub fn cluster_at(&self, url: &str) -> Option<u64> {
+    pub(crate) fn cluster_at(&self, url: &str) -> Option<u64> {
         self.latest.get(url).map(|remote| remote.cluster_id)
     }
 
     /// Returns the member that a request was meant for, from the table of its cluster.
-    pub fn addressed_by(&self, contact: &Contact) -> Option<&MemberRecord> {
+    pub(crate) fn addressed_by(&self, contact: &Contact) -> Option<&MemberRecord> {
         // A header is no proof. The sender must respond at its URL.
         if self.cluster_at(&contact.peer_url) != Some(contact.cluster_id) {
             return None;
@@ -79,7 +80,7 @@ impl Observations {
     }
 
     /// Returns the responses of peers and contacts by peer URL.
-    pub fn remotes(&self) -> impl Iterator<Item = (&str, &Remote)> {
+    pub(crate) fn remotes(&self) -> impl Iterator<Item = (&str, &Remote)> {
         let peers = self.peers.iter().map(|((_, url), remote)| (url.as_str(), remote));
         let senders = self.contacts.iter().map(|contact| contact.peer_url.as_str());
         peers.chain(senders.filter_map(|url| Some((url, self.latest.get(url)?))))
@@ -87,7 +88,7 @@ impl Observations {
 }
 
 /// The local facts.
-pub struct Local<'a> {
+pub(crate) struct Local<'a> {
     pub config: &'a Config,
     pub origin: &'a Origin,
     pub listing: Option<&'a Listing>,
@@ -108,7 +109,7 @@ pub struct Local<'a> {
 
 impl Local<'_> {
     /// Returns the most severe conflict. `/readyz` shows the message without credentials, so it contains no paths or URLs.
-    pub fn conflict(&self, seen: &Observations) -> Option<(Action, String)> {
+    pub(crate) fn conflict(&self, seen: &Observations) -> Option<(Action, String)> {
         let (action, remedy) = self.remedy(seen)?;
         let peers = self
             .foreign_peers(seen)
@@ -215,14 +216,14 @@ impl Local<'_> {
     }
 
     /// Returns whether the configuration suggests a blocking conflict.
-    pub fn is_suspect(&self) -> bool {
+    pub(crate) fn is_suspect(&self) -> bool {
         let expects_peers = self.is_standalone() && !self.config.cluster.join_peers.is_empty();
         let has_new_urls = self.new_join_urls().next().is_some();
         self.listing.is_some() || expects_peers || (!self.members.is_empty() && (self.lacks_listed_majority() || has_new_urls))
     }
 
     /// Returns the listed and the registered URLs of all peers.
-    pub fn peer_urls(&self) -> BTreeSet<(u64, String)> {
+    pub(crate) fn peer_urls(&self) -> BTreeSet<(u64, String)> {
         let listed = self.listed_peers().map(|member| (member.id, member.peer_url.clone()));
         let registered = self.members.iter().filter(|member| member.id != self.id);
         listed
@@ -231,7 +232,7 @@ impl Local<'_> {
     }
 
     /// Returns the URLs for a round of probes. `seen` has the previous round.
-    pub fn urls_to_probe(&self, contacts: &BTreeSet<Contact>, seen: &Observations) -> BTreeSet<String> {
+    pub(crate) fn urls_to_probe(&self, contacts: &BTreeSet<Contact>, seen: &Observations) -> BTreeSet<String> {
         let mut urls: BTreeSet<String> = self.peer_urls().into_iter().map(|(_, url)| url).collect();
         urls.extend(contacts.iter().map(|contact| contact.peer_url.clone()));
         // A member that was started without its settings does not know all of its URLs.
@@ -247,7 +248,7 @@ impl Local<'_> {
     }
 
     /// Returns whether other clusters have the addresses of so many voters that the remaining ones are no quorum.
-    pub fn is_displaced(&self, seen: &Observations) -> bool {
+    pub(crate) fn is_displaced(&self, seen: &Observations) -> bool {
         let voters = self.members.iter().filter(|member| self.voters.contains(&member.id));
         let clusters = voters.filter_map(|voter| seen.cluster_at(&voter.peer_url));
         let displaced = clusters.filter(|id| *id != self.cluster_id).count();
@@ -255,7 +256,7 @@ impl Local<'_> {
     }
 
     /// Returns whether `cluster.join` leads to this cluster and to no other.
-    pub fn is_join_confirmed(&self, seen: &Observations) -> bool {
+    pub(crate) fn is_join_confirmed(&self, seen: &Observations) -> bool {
         let own_url = &self.config.advertise.client_url;
         let has_own_url = self.config.cluster.join.iter().any(|url| is_same_url(url, own_url));
         (has_own_url || seen.has_own_endpoint) && seen.foreign_endpoints.is_empty()
@@ -284,7 +285,7 @@ impl Local<'_> {
     }
 
     /// This member has never had a peer, so a configuration with peers cannot be a leftover.
-    pub fn is_standalone(&self) -> bool {
+    pub(crate) fn is_standalone(&self) -> bool {
         self.members.len() == 1 && self.is_member(self.id) && self.removed.is_empty() && self.origin.recovered_from.is_none()
     }
 

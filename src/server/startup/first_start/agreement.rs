@@ -11,7 +11,7 @@ use crate::datadir::unbound::{Ballot, Proposal, Votes};
 
 /// The result of one round of responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// A majority has accepted this proposal.
     Chosen(Proposal),
     /// The votes of this member, which must be durable before a peer sees them.
@@ -19,7 +19,7 @@ pub enum Step {
 }
 
 /// One member of the agreement.
-pub struct Voter {
+pub(crate) struct Voter {
     pub id: u64,
     pub votes: Votes,
     /// Number of initial members.
@@ -30,7 +30,7 @@ pub struct Voter {
 
 impl Voter {
     /// `peers` has at most one entry for each other member.
-    pub fn step(&self, peers: &[Votes]) -> Step {
+    pub(crate) fn step(&self, peers: &[Votes]) -> Step {
         let all = || peers.iter().chain([&self.votes]);
         let accepted = || all().filter_map(|votes| votes.accepted);
         let is_majority = |count: usize| 2 * count > self.total;

@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use metcd_storage::snapshot::etcd::{Directory, EtcdMember};
 
 use super::join::transport_as;
 use crate::config::Config;
 use crate::recovery;
-use crate::replication::transport::{Identity, Transport};
-use crate::server::probe::{self, Response};
-use crate::server::{ServerError, peer_tls};
-use crate::snapshot::etcd::{Directory, EtcdMember};
+use crate::startup::probe::{self, Response};
+use crate::startup::{ServerError, peer_tls};
 use crate::tls::TrustError;
+use crate::transport::{Identity, Transport};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Describes each server for which the conversion would still wait after the members of this etcd have stopped.
-pub(crate) fn obstacles_at_peers(config: &Config, directory: &Directory) -> Result<Vec<String>, ServerError> {
+pub fn obstacles_at_peers(config: &Config, directory: &Directory) -> Result<Vec<String>, ServerError> {
     let mut peers = directory.members(directory.last.index);
     peers.retain(|member| member.id != directory.member_id);
     let is_forced_copy = config.forces_new_cluster() && recovery::other_registered_url(config, directory).is_some();

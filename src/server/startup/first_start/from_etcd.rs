@@ -3,22 +3,22 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use metcd_core::replica::AdvertisedInfo;
+use metcd_storage::snapshot::etcd::{Comparison, Digests, Directory};
 use tokio::sync::oneshot;
 
 use super::decision::Survey;
 use super::{FirstStart, Settled};
 use crate::config::Config;
 use crate::datadir::DataDir;
-use crate::datadir::advertised::AdvertisedInfo;
 use crate::datadir::etcd::Marker;
 use crate::datadir::origin::{Founding, Origin};
 use crate::recovery;
-use crate::server::ServerError;
-use crate::server::probe::{EtcdLog, Response};
-use crate::snapshot::etcd::{Comparison, Digests, Directory};
+use crate::startup::ServerError;
+use crate::startup::probe::{EtcdLog, Response};
 
 /// The files of a stopped etcd.
-pub struct EtcdData {
+pub(crate) struct EtcdData {
     directory: Arc<Directory>,
     pub(super) log: EtcdLog,
     /// The URLs of its peers.
@@ -184,7 +184,7 @@ impl FirstStart<'_> {
             client_url: String::new(),
             peer_url: Some(self.config.advertise.peer_url.clone()),
         };
-        published.write(self.data_dir.path())?;
+        crate::datadir::advertised::write(self.data_dir.path(), &published)?;
         let origin = Origin {
             recovered_from: self.own().forces(),
             join: Some(self.config.cluster.join.clone()),

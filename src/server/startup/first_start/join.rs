@@ -7,20 +7,20 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use metcd_client::v1::AddMember;
+use metcd_client::{Client, ClientError, NO_PROBLEM, remedy, text};
+use metcd_core::sender::TransportLimits;
 use raft::eraftpb::Message;
 use tokio::runtime::Handle;
 
 use super::decision::{has_member_table, peers_to_ask};
-use crate::client::{Client, ClientError, NO_PROBLEM, remedy};
 use crate::config::Config;
 use crate::config::advice::{ADVERTISE_PEER, JOIN_AND_SETTING, JOIN_SETTING, LISTEN_PEER, WITH_JOIN_CA};
 use crate::datadir::DataDir;
-use crate::replication::raft_loop::{Event, NodeShared, Phase};
-use crate::replication::transport::{Identity, Peer, PeerEvents, SenderIdentity, Transport, TransportLimits};
-use crate::server::{ServerError, no_transport, probe};
-use crate::text;
+use crate::raft_loop::{Event, NodeShared, Phase};
+use crate::startup::{ServerError, no_transport, probe};
 use crate::tls::Security;
-use crate::v1::AddMember;
+use crate::transport::{Identity, Peer, PeerEvents, SenderIdentity, Transport};
 
 /// Interval between attempts to join.
 const RETRY: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ async fn check_one_cluster(urls: &[String], client: &Client) -> Result<(), Serve
 }
 
 /// Creates a client for `cluster.join`.
-pub fn client(config: &Config) -> Result<Client, ServerError> {
+pub(crate) fn client(config: &Config) -> Result<Client, ServerError> {
     client_at(config, &config.cluster.join)
 }
 
@@ -91,7 +91,12 @@ impl PeerEvents for NoEvents {
     fn refused(&self, _peer: u64, _code: &str, _detail: String) {}
 }
 
-pub fn probing_transport(config: &Config, data_dir: &DataDir, cluster_id: u64, security: Security) -> Result<Transport, ServerError> {
+pub(crate) fn probing_transport(
+    config: &Config,
+    data_dir: &DataDir,
+    cluster_id: u64,
+    security: Security,
+) -> Result<Transport, ServerError> {
     let identity = Identity {
         cluster_id,
         member: data_dir.node_id().unwrap_or(0),
@@ -204,7 +209,13 @@ fn rejection<T>(url: &str, error: ClientError) -> Result<Result<T, String>, Serv
 }
 
 /// Polls the cluster for peer URLs until the first snapshot arrives. A joining member needs them to respond to the leader.
-pub async fn find_peers(config: Arc<Config>, cluster_id: u64, peer_urls: Vec<String>, shared: Arc<NodeShared>, transport: Transport) {
+pub(crate) async fn find_peers(
+    config: Arc<Config>,
+    cluster_id: u64,
+    peer_urls: Vec<String>,
+    shared: Arc<NodeShared>,
+    transport: Transport,
+) {
     let mut phases = shared.phases();
     let client = client(&config);
     let peer = |id, url| Peer { id, url, boot: 0 };

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use metcd_storage::snapshot::etcd::Directory;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -30,10 +31,9 @@ use crate::config::{Config, default_name};
 use crate::datadir::DataDir;
 use crate::datadir::origin::{Founding, Origin, Source, is_restored_open};
 use crate::datadir::unbound::Unbound;
+use crate::raft_loop::now_ms;
 use crate::recovery;
-use crate::replication::raft_loop::now_ms;
-use crate::replication::transport::{FirstStartServer, FirstStartService, SenderIdentity, Transport};
-use crate::snapshot::etcd::Directory;
+use crate::transport::{FirstStartServer, FirstStartService, SenderIdentity, Transport};
 use decision::{Decision, Join, Own, Survey, decide};
 use from_etcd::EtcdData;
 
@@ -46,7 +46,7 @@ const QUIET_FOR: Duration = Duration::from_secs(1);
 
 /// The identity of this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settled {
+pub(crate) struct Settled {
     pub id: u64,
     pub cluster_id: u64,
     /// The peers that the first start has found.
@@ -70,7 +70,7 @@ impl FirstStartService for Listener {
 }
 
 /// The peer listener of the first start.
-pub struct Listening {
+pub(crate) struct Listening {
     /// Dropping the sender closes the listener.
     is_open: oneshot::Sender<()>,
     serving: JoinHandle<()>,
@@ -78,7 +78,7 @@ pub struct Listening {
 
 impl Listening {
     /// Closes the listener and its connections.
-    pub async fn close(self) {
+    pub(crate) async fn close(self) {
         drop(self.is_open);
         let _ = timeout(QUIET_FOR, self.serving).await;
     }
@@ -87,7 +87,7 @@ impl Listening {
 /// Returns the identity in the directory, or binds the directory to a cluster. Runs until it succeeds, fails or is dropped.
 ///
 /// After a conversion, the listener stays open while the member loads its state. Its peers would otherwise select another member.
-pub async fn find_identity(
+pub(crate) async fn find_identity(
     config: &Config,
     data_dir: &mut DataDir,
     etcd: Option<Directory>,
@@ -280,7 +280,8 @@ impl FirstStart<'_> {
         recovery::create(self.config, self.data_dir, cluster_id, founding)?;
         let path = self.data_dir.path();
         if self.directory.restored.is_none() {
-            advertised_info(self.config, &self.config.name().unwrap_or_else(|| default_name(id))).write(path)?;
+            let info = advertised_info(self.config, &self.config.name().unwrap_or_else(|| default_name(id)));
+            crate::datadir::advertised::write(path, &info)?;
         }
         let join = Some(Vec::new());
         let origin = match self.directory.restored {

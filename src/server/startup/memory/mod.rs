@@ -6,10 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::config::{Config, RaftConfig, StoreBackend};
-use crate::replication::raft_loop::NodeShared;
-use crate::resources::memory::{MemberState, MemoryRule, MemoryUse, Usage, reserve};
-use crate::storage::store::MemberStore;
+use metcd_core::resources::memory::{MemberState, MemoryRule, MemoryUse, Usage, reserve};
+use metcd_storage::store::{MemberStore, StoreBackend};
+
+use crate::config::{Config, RaftConfig};
+use crate::raft_loop::NodeShared;
 use system::Limit;
 
 /// Memory per byte of the store, as in docs/sizing.md.

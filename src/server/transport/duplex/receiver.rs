@@ -9,9 +9,9 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, FuturesUnordered};
 use http_body_util::BodyExt as _;
+use metcd_core::sender::IDLE_TIMEOUT;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::super::http::IDLE_TIMEOUT;
 use super::frame::{Frame, FrameError, Frames, PROGRESS};
 
 /// Time without data after which the request ends, because its sender may be gone. A sender stops using it earlier.

@@ -8,16 +8,17 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
+use metcd_core::sender::TransportLimits;
 use reqwest::{Body, Request, Response};
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::time::{Instant, timeout};
 
+use super::super::checksum;
 use super::super::error::with_sources;
 use super::super::http::Client;
 use super::super::link::Link;
 use super::super::response::SendResult;
 use super::super::wire::Addressing;
-use super::super::{TransportLimits, checksum};
 use super::frame::{Frame, Frames, PROGRESS};
 
 /// A larger body follows its head as a separate chunk, which saves a copy.

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use metcd_core::state::auth::command::{Permission, PermissionType};
+use metcd_core::state::auth::needs::BuiltIn;
+use metcd_core::state::auth::{ANONYMOUS, Account, Accounts, Password, etcd_role_names, is_bcrypt};
+use metcd_core::state::command::KeySpan;
 
 use super::schema::{PermissionRecord, RoleRecord, UserOptions, UserRecord};
-use crate::state::auth::command::{Permission, PermissionType};
-use crate::state::auth::needs::BuiltIn;
-use crate::state::auth::{ANONYMOUS, Account, Accounts, Password, etcd_role_names, is_bcrypt};
-use crate::state::command::KeySpan;
 
 /// The smallest key, and etcd's notation for a range without an upper bound.
 const ZERO: Bytes = Bytes::from_static(b"\0");

@@ -12,14 +12,14 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use bytes::Bytes;
+use metcd_core::state::StateError;
 use prost::Message;
 use serde_json::{Value, json};
 
 use super::log::{self, EntryRecord, HardState, Metadata, Position};
 use super::members::{Configuration, ConfigurationChange, REMOVE, SnapFile, Snapshot, SnapshotMetadata};
 use super::{EtcdMember, Export};
-use crate::state::StateError;
-use crate::storage::disk::{self, NewFile};
+use crate::disk::{self, NewFile};
 
 const NORMAL_ENTRY: i32 = 0;
 const CONFIGURATION_ENTRY: i32 = 1;
@@ -83,7 +83,7 @@ impl Bootstrap {
     }
 
     /// Moves the revisions after `committed` from the database to the log. Returns false if they stay in the database.
-    pub(crate) fn keep_in_log(&mut self, export: &Export, committed: u64) -> Result<bool, StateError> {
+    pub fn keep_in_log(&mut self, export: &Export, committed: u64) -> Result<bool, StateError> {
         // Without a second voter, no other history exists.
         if self.placeholders.is_empty() {
             return Ok(true);

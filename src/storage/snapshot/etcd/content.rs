@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use metcd_core::state::HistoryEntry;
 use prost::Message;
 
 use super::accounts::EtcdAccounts;
@@ -10,8 +11,7 @@ use super::bbolt::{Cursor, Database};
 use super::live::{LiveCursor, consistent, key_bucket};
 use super::schema::{self, AlarmRecord, LeaseRecord, RoleRecord, UserRecord};
 use super::{EtcdFileError, corrupt};
-use crate::state::HistoryEntry;
-use crate::telemetry::Progress;
+use crate::progress::Progress;
 
 /// The newest storage version of etcd 3 that this build reads.
 const NEWEST_MINOR: u32 = 7;

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use bytes::Buf as _;
+use metcd_core::state::HistoryEntry;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
@@ -18,7 +19,6 @@ use super::import::{RUN_BYTES, scratch_error};
 use super::replay::replay;
 use super::sort::Sorter;
 use super::{Directory, EtcdFileError};
-use crate::state::HistoryEntry;
 
 /// The number of samples at each distance. The distances are the powers of 4.
 const SAMPLES_PER_DISTANCE: u64 = 17;
@@ -235,7 +235,7 @@ fn hash_of_rest(content: &Content) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::outcome::KeyValue;
+    use metcd_core::state::outcome::KeyValue;
 
     /// Each entry writes one of seven keys. The value of the revision `wrong` is corrupted.
     fn member(compacted_revision: u64, revision: u64, wrong: u64) -> Digests {

@@ -173,7 +173,7 @@ impl Directory {
     }
 
     /// Returns the members that have a CORRUPT alarm at the end of the log. 0 stands for a member that etcd has not identified.
-    pub(crate) fn corrupted_members(&self) -> Vec<u64> {
+    pub fn corrupted_members(&self) -> Vec<u64> {
         let mut alarms = self.alarms.clone();
         replay_alarms(&mut alarms, &self.requests(self.last.index));
         alarms.retain(|(kind, _)| *kind == schema::CORRUPT);
@@ -243,7 +243,7 @@ fn open_unlocked(path: &Path) -> Result<(EtcdFile, Stored), EtcdFileError> {
 }
 
 /// Returns the directory of the log.
-pub(crate) fn log_directory(member: &Path, wal_dir: Option<&Path>) -> PathBuf {
+pub fn log_directory(member: &Path, wal_dir: Option<&Path>) -> PathBuf {
     wal_dir.map_or_else(|| member.join("wal"), Path::to_owned)
 }
 

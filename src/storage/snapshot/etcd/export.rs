@@ -4,6 +4,8 @@
 //! view produces them again for the output.
 
 use bytes::Bytes;
+use metcd_core::state::outcome::KeyValue;
+use metcd_core::state::{HistoryEntry, SnapshotView, StateError, StateExport};
 use prost::Message as _;
 use ring::digest::{Context, SHA256};
 
@@ -11,8 +13,6 @@ use super::accounts::{self, EtcdAccounts, NoAdministrator};
 use super::bbolt::{Layout, PAGE_BYTES, Writer};
 use super::schema::{self, LeaseRecord};
 use super::{Bootstrap, CHECKSUM_BYTES, STORAGE_VERSION};
-use crate::state::outcome::KeyValue;
-use crate::state::{HistoryEntry, SnapshotView, StateError, StateExport};
 
 /// Size of the records that one step reads.
 const STEP_BYTES: usize = 256 << 10;

@@ -10,7 +10,7 @@ use ring::digest::{Context, SHA256};
 use super::bbolt::{Database, Source};
 use super::content::Content;
 use super::{CHECKSUM_BYTES, EtcdFileError, corrupt};
-use crate::telemetry::Progress;
+use crate::progress::Progress;
 
 /// The size of a database is a multiple of this. The remainder shows whether a checksum follows.
 pub(super) const ALIGNMENT: u64 = 512;

@@ -1,9 +1,13 @@
-//! See [`crate::testing::fuzzing`].
+//! See `metcd_server::fuzzing`.
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
 use std::path::Path;
 use std::sync::Arc;
+
+use metcd_core::kv_store::{KvStore as _, MemoryStore, WriteBatch};
+use metcd_core::state::State;
+use metcd_core::state::command::MemberRecord;
 
 use super::bbolt::{Writer, seal_meta};
 use super::directory::Stored;
@@ -11,12 +15,9 @@ use super::log::{self, Log};
 use super::members::Members;
 use super::{Directory, EtcdFile, Export, Import, Summary, schema};
 use crate::snapshot::{CHUNK_BYTES, RecordSource};
-use crate::state::State;
-use crate::state::command::MemberRecord;
-use crate::storage::store::{KvStore as _, MemoryStore, WriteBatch};
 
 /// Uses the input as a file, then as a database with a valid length and a valid checksum in its first meta page, then as a log.
-pub(crate) fn etcd_file(data: &[u8]) {
+pub fn etcd_file(data: &[u8]) {
     round_trip(data.to_vec());
     let mut sealed = data.to_vec();
     sealed.resize(data.len().next_multiple_of(512), 0);

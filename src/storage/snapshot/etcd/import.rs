@@ -6,6 +6,10 @@
 use std::io;
 use std::path::Path;
 
+use metcd_core::state::command::MemberRecord;
+use metcd_core::state::outcome::KeyValue;
+use metcd_core::state::usage::{Usage, UsageQuery, UsageTally};
+use metcd_core::state::{ImportError, Record, RowEncoder, State, StateError, StateImport};
 use prost::Message;
 
 use super::accounts::{self, EtcdAccounts};
@@ -15,10 +19,6 @@ use super::schema::MAX_TTL_S;
 use super::sort::{Sorted, Sorter};
 use super::{Directory, EtcdFile, EtcdFileError, corrupt};
 use crate::snapshot::{RecordSource, SnapshotError};
-use crate::state::command::MemberRecord;
-use crate::state::outcome::KeyValue;
-use crate::state::usage::{Usage, UsageQuery, UsageTally};
-use crate::state::{ImportError, Record, RowEncoder, State, StateError, StateImport};
 
 /// Memory of each of the three sorters.
 pub(super) const RUN_BYTES: usize = 4 << 20;

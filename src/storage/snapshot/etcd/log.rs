@@ -61,9 +61,9 @@ pub(super) struct EntryRecord {
     #[prost(int32, tag = "1")]
     pub(super) kind: i32,
     #[prost(uint64, tag = "2")]
-    pub(super) term: u64,
+    pub term: u64,
     #[prost(uint64, tag = "3")]
-    pub(super) index: u64,
+    pub index: u64,
     #[prost(bytes = "bytes", tag = "4")]
     pub(super) data: Bytes,
 }
@@ -71,7 +71,7 @@ pub(super) struct EntryRecord {
 #[derive(Message)]
 pub(super) struct HardState {
     #[prost(uint64, tag = "1")]
-    pub(super) term: u64,
+    pub term: u64,
     #[prost(uint64, tag = "3")]
     pub(super) commit: u64,
 }
@@ -115,7 +115,7 @@ pub(super) struct Log {
     /// Entries up to this index are in the database.
     applied: u64,
     pub(super) metadata: Option<Metadata>,
-    pub(super) term: u64,
+    pub term: u64,
     pub(super) commit: u64,
     pub(super) entries: BTreeMap<u64, Entry>,
     /// The first and last index of each run of entries with one term.

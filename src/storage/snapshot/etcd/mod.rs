@@ -18,7 +18,7 @@ mod digests;
 mod directory;
 mod export;
 mod file;
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod import;
 mod live;
 mod log;
@@ -36,15 +36,14 @@ use std::path::PathBuf;
 pub use self::accounts::NoAdministrator;
 pub use self::bootstrap::Bootstrap;
 pub use self::digests::{Comparison, Digests, Reached, Sample};
-pub use self::directory::Directory;
-pub(crate) use self::directory::log_directory;
+pub use self::directory::{Directory, log_directory};
 pub use self::export::{Chunk, Export};
 pub use self::file::EtcdFile;
 pub use self::import::{Import, KeyRecords, Summary};
 pub use self::log::{Position, files as log_files};
 pub use self::members::EtcdMember;
 pub use self::open::is_etcd_file;
-pub(crate) use self::sort::Sorter;
+pub use self::sort::Sorter;
 pub use self::survey::Survey;
 
 /// The storage version of exported files. etcd 3.6 rejects a newer version, and older releases ignore it.
@@ -55,7 +54,6 @@ const CHECKSUM_BYTES: usize = 32;
 
 /// The reason why a file of etcd cannot be used. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum EtcdFileError {
     /// The file cannot be opened.
     #[error("cannot open {}: {source}: specify a readable snapshot or data directory of etcd", path.display())]

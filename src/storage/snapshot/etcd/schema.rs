@@ -1,11 +1,11 @@
 //! The buckets of etcd and the encoding of their records. Field numbers match etcd's `mvccpb`, `leasepb` and `authpb`.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use metcd_core::state::HistoryEntry;
+use metcd_core::state::outcome::KeyValue;
 use prost::Message;
 
 use super::{EtcdFileError, corrupt};
-use crate::state::HistoryEntry;
-use crate::state::outcome::KeyValue;
 
 /// [`revision_key`] → [`KeyValueRecord`].
 pub(super) const KEYS: &str = "key";

@@ -13,7 +13,7 @@ use std::sync::Arc;
 const BUFFER_BYTES: usize = 16 << 10;
 
 /// Collects records.
-pub(crate) struct Sorter {
+pub struct Sorter {
     directory: PathBuf,
     run_bytes: usize,
     /// The records of the open run.
@@ -26,7 +26,7 @@ pub(crate) struct Sorter {
 
 impl Sorter {
     /// Creates a sorter that moves each `run_bytes` of records to a file in `directory`.
-    pub(crate) fn new(directory: &Path, run_bytes: usize) -> Sorter {
+    pub fn new(directory: &Path, run_bytes: usize) -> Sorter {
         Sorter {
             directory: directory.to_owned(),
             run_bytes,
@@ -37,7 +37,7 @@ impl Sorter {
         }
     }
 
-    pub(crate) fn push(&mut self, record: &[u8]) -> io::Result<()> {
+    pub fn push(&mut self, record: &[u8]) -> io::Result<()> {
         self.records.push(self.data.len()..self.data.len() + record.len());
         self.data.extend_from_slice(record);
         if self.data.len() < self.run_bytes {
@@ -67,7 +67,7 @@ impl Sorter {
         run
     }
 
-    pub(crate) fn finish(mut self) -> io::Result<Sorted> {
+    pub fn finish(mut self) -> io::Result<Sorted> {
         let mut runs: Vec<Box<dyn BufRead + Send>> = vec![Box::new(io::Cursor::new(self.take_run()))];
         if let Some(file) = self.file.map(Arc::new) {
             for range in self.runs {
@@ -85,18 +85,18 @@ impl Sorter {
 }
 
 /// The records in ascending order.
-pub(crate) struct Sorted {
+pub struct Sorted {
     runs: Vec<Box<dyn BufRead + Send>>,
     /// The next record of each run.
     heads: BinaryHeap<Reverse<(Vec<u8>, usize)>>,
 }
 
 impl Sorted {
-    pub(crate) fn peek(&self) -> Option<&[u8]> {
+    pub fn peek(&self) -> Option<&[u8]> {
         self.heads.peek().map(|Reverse((record, _))| &record[..])
     }
 
-    pub(crate) fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
         let Some(Reverse((record, run))) = self.heads.pop() else {
             return Ok(None);
         };

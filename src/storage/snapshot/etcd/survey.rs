@@ -5,12 +5,13 @@
 use std::io;
 use std::path::Path;
 
+use metcd_core::state::{HistoryEntry, ImportError, StateImport};
+
 use super::content::Content;
 use super::import::{MAX_KEY_BYTES, RUN_BYTES, scratch_error};
 use super::replay::replay;
 use super::{Directory, EtcdFileError, EtcdMember, Import, accounts};
-use crate::state::{HistoryEntry, ImportError, StateImport};
-use crate::storage::disk;
+use crate::disk;
 
 /// The number of imports that a compaction in etcd can interrupt.
 const ATTEMPTS: usize = 3;
@@ -62,7 +63,7 @@ impl Survey {
     }
 
     /// Also returns the directory for its members. It has no lock, so its database can change.
-    pub(crate) fn with_directory(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(Survey, Directory), EtcdFileError> {
+    pub fn with_directory(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(Survey, Directory), EtcdFileError> {
         let directory = Directory::open_live(data_dir, wal_dir)?;
         let (mut survey, size) = Survey::read(&directory)?;
         survey.try_import(data_dir, wal_dir, &std::env::temp_dir(), &size)?;

@@ -8,14 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use metcd_core::state::auth::needs::BuiltIn;
+use metcd_core::state::{HistoryEntry, SnapshotView, StateError, StateExport};
 use prost::Message as _;
 
 use super::accounts::EtcdAccounts;
 use super::replay::request::{Caller, Request, Write};
 use crate::etcd_proto::etcdserverpb::request_op::Request as Operation;
 use crate::etcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use crate::state::auth::needs::BuiltIn;
-use crate::state::{HistoryEntry, SnapshotView, StateError, StateExport};
 
 /// Some releases of etcd cannot read a record of 10 MiB from their log.
 const MAX_BYTES: usize = 8 << 20;

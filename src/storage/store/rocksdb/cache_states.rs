@@ -5,24 +5,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use metcd_core::kv_store::{KvStore, MemoryStore, StoreError};
+use metcd_core::state::State;
+use metcd_core::state::command::{Body, Command, Compact, Delete, EntryPayload, KeySpan, MemberRecord, Put};
+use metcd_core::state::reader::{RangeQuery, ReadError, StateReader};
+use metcd_core::testing::random::Random;
 use parking_lot::RwLock;
 use prost::Message as _;
 use raft::eraftpb::Entry;
 
 use super::RocksDbStore;
 use crate::snapshot;
-use crate::state::State;
-use crate::state::command::{Body, Command, Compact, Delete, EntryPayload, KeySpan, MemberRecord, Put};
-use crate::state::reader::{RangeQuery, ReadError, StateReader};
-use crate::storage::store::{KvStore, MemberStore as _, MemoryStore, StoreError};
-use crate::testing::random::Random;
+use crate::store::MemberStore as _;
 
 /// Two pages of the cache, and its ranges.
 const SMALL_BYTES: u64 = 10_000;
 const AMPLE_BYTES: u64 = 1 << 30;
 
 #[derive(Debug, Clone, Copy)]
-pub(in crate::storage::store) enum CacheState {
+pub(in crate::store) enum CacheState {
     Empty,
     /// The copy is evicted again and again, and the next write starts its load.
     Loading,
@@ -32,7 +33,7 @@ pub(in crate::storage::store) enum CacheState {
 
 impl CacheState {
     #[expect(clippy::disallowed_methods, reason = "any interval is a valid case")]
-    pub(in crate::storage::store) fn open(self, dir: &Path) -> Result<Arc<dyn KvStore>, StoreError> {
+    pub(in crate::store) fn open(self, dir: &Path) -> Result<Arc<dyn KvStore>, StoreError> {
         let store = RocksDbStore::open(dir)?;
         match self {
             CacheState::Empty => store.limit_index_cache(0),

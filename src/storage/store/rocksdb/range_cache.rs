@@ -16,11 +16,10 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow, Range};
 use std::time::Duration;
 
+use metcd_core::kv_store::{ATOMIC_SCAN_RECORDS, OPS_PER_HOLD, Op, Order, PackedTable, SMALL_PAGE, Step, StoreError, Table, Visitor};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::storage::store::memory::{OPS_PER_HOLD, PackedTable, SMALL_PAGE, Step};
-use crate::storage::store::tagged::{Change, set_tagged};
-use crate::storage::store::{ATOMIC_SCAN_RECORDS, Op, Order, StoreError, Table, Visitor};
+use crate::store::tagged::{Change, set_tagged};
 
 /// The limit until a member sets its own. It suffices for about 150,000 versions of short keys.
 pub(super) const DEFAULT_MAX_BYTES: usize = 8 << 20;

@@ -11,12 +11,13 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
+use metcd_core::kv_store::StoreError;
 use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, Options};
 
 use super::{MAX_MEMTABLES, RocksDbStore, check_writable, failed, flush_memtables, open_db, options};
-use crate::storage::disk::{self, Space};
-use crate::storage::store::files::io_error;
-use crate::storage::store::{SpaceNeed, StoreError};
+use crate::disk::{self, Space};
+use crate::store::SpaceNeed;
+use crate::store::files::io_error;
 
 const MIN_FILE_BYTES: u64 = 1 << 20;
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -176,8 +177,8 @@ impl RocksDbStore {
         };
         let replace = || {
             // The old handle must release its file lock first. Reads continue while another program takes the space after the check.
-            *self.db.write() = self.space.retry(open_for_reads, StoreError::is_disk_full)?;
-            *self.db.write() = self.space.retry(open_for_writes, StoreError::is_disk_full)?;
+            *self.db.write() = self.space.retry(open_for_reads, crate::store::is_disk_full)?;
+            *self.db.write() = self.space.retry(open_for_writes, crate::store::is_disk_full)?;
             Ok::<(), StoreError>(())
         };
         // The store cannot write anymore, whatever the cause is.

@@ -12,14 +12,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use metcd_core::kv_store::{Op, StoreError, Table, WriteBatch};
 use parking_lot::{Mutex, RwLock};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
 use super::range_cache::{Part, RangeCache, Span};
-use crate::storage::disk;
-use crate::storage::store::tagged::Change;
-use crate::storage::store::{Op, StoreError, Table, WriteBatch};
+use crate::disk;
+use crate::store::tagged::Change;
 
 /// A scan can pass this many tombstones, and one per record, without counting as slow.
 pub(super) const FEW_TOMBSTONES: u64 = 128;

@@ -263,7 +263,7 @@ fn loss_of_a_synced_batch_is_detected_in_each_table() {
     for table in [Table::Meta, Table::Revision] {
         let (dir, older) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let engine = RocksDbStore::open(dir.path()).unwrap().files.current();
-        crate::storage::wal::inspect::copy_tree(&engine, &older.path().join("copy")).unwrap();
+        crate::wal::inspect::copy_tree(&engine, &older.path().join("copy")).unwrap();
         write(&RocksDbStore::open(dir.path()).unwrap(), table);
         assert!(RocksDbStore::open(dir.path()).unwrap().get(table, b"k").unwrap().is_some());
         std::fs::remove_dir_all(&engine).unwrap();

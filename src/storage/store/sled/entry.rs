@@ -15,7 +15,7 @@
 //! - An entry has at most 4 KiB and segments are 2 MiB, so a leaf of 17 entries with the longest keys stays below sled's blob threshold (a
 //!   quarter of a segment). Only an inner node of keys with long common prefixes can exceed it, and such blobs are also synced.
 
-use crate::storage::store::StoreError;
+use metcd_core::kv_store::StoreError;
 
 /// Payload of an entry.
 pub(super) const CHUNK_BYTES: usize = 4096 - HEAD_HEADER;
@@ -167,7 +167,7 @@ pub(super) fn damaged(what: &str, tree_key: &[u8]) -> StoreError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::random::Random;
+    use metcd_core::testing::random::Random;
 
     #[test]
     fn arbitrary_pack_is_rejected_or_decoded_without_loss() {

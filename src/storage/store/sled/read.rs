@@ -3,9 +3,10 @@
 use std::ops::{Bound, ControlFlow, Range};
 use std::sync::Arc;
 
+use metcd_core::kv_store::{Order, StoreError, Visitor};
+
 use super::entry::{Entry, Head, chunk_count, chunk_key, damaged, unseal};
 use super::{Buffer, Engine, failed};
-use crate::storage::store::{Order, StoreError, Visitor};
 
 /// The value of a record in the tree. Its chunks are valid only if the buffer has no change of the key.
 enum Stored<'a> {

@@ -6,10 +6,11 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use metcd_core::kv_store::{KvStore as _, StoreError};
+
 use super::SledStore;
-use crate::storage::disk;
-use crate::storage::store::files::io_error;
-use crate::storage::store::{KvStore as _, StoreError};
+use crate::disk;
+use crate::store::files::io_error;
 
 /// A new file needs up to this multiple of its records, and [`BASE_BYTES`].
 const FACTOR: u64 = 2;
@@ -65,7 +66,7 @@ impl SledStore {
                 self.files.remove_other_generations()?;
                 // Another program can have taken the space during the copy.
                 self.failed_percent.store(percent.max(percent_of_free()), Ordering::Relaxed);
-                if error.is_disk_full() {
+                if crate::store::is_disk_full(&error) {
                     return Err(error);
                 }
                 tracing::warn!(%error, "cannot shrink the file of the sled store, which keeps the space of deleted keys: if the copy has timed out, delete more keys or enlarge the disk");

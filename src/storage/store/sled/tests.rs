@@ -2,8 +2,9 @@
 
 use std::ops::RangeBounds;
 
+use metcd_core::testing::random::Random;
+
 use super::*;
-use crate::testing::random::Random;
 
 fn write(store: &SledStore, keys: std::ops::Range<u64>, key_len: usize, value_len: usize) {
     for i in keys {
@@ -24,7 +25,7 @@ fn large_values_and_long_keys_leave_no_blobs() {
     let dir = tempfile::tempdir().unwrap();
     let store = SledStore::open(dir.path(), DEFAULT_CACHE_BYTES).unwrap();
     write(&store, 0..8, 12, 1 << 20);
-    write(&store, 100..400, super::super::MAX_KEY_BYTES, 5000);
+    write(&store, 100..400, metcd_core::kv_store::MAX_KEY_BYTES, 5000);
     write(&store, 0..8, 12, 1 << 19);
     store.sync().unwrap();
     assert_eq!(blobs(&store), 0);
@@ -339,7 +340,9 @@ fn failed_copy_is_repeated_only_with_a_better_chance() {
         let measurements = Mutex::new(free_mib.iter());
         let result = store.copy_if_it_fits(10 << 20, &|| measurements.lock().next().unwrap() << 20);
         assert!(measurements.lock().next().is_none(), "{free_mib:?}");
-        result.inspect_err(|error| assert!(error.is_disk_full(), "{error}")).is_ok()
+        result
+            .inspect_err(|error| assert!(crate::store::is_disk_full(error), "{error}"))
+            .is_ok()
     };
     assert!(!is_copied(&[100, 0, 0]), "another program takes the space");
     assert!(!is_copied(&[100, 0, 100]), "the copy itself fills the disk");

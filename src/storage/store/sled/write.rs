@@ -9,13 +9,13 @@
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
+use metcd_core::kv_store::{StoreError, WriteBatch};
 use parking_lot::RwLock;
 
 use super::entry::{CHUNK_BYTES, Entry, Record, chunk_count, chunk_key, divide, encode, seal};
 use super::{Buffer, Engine, SEGMENT_BYTES, failed};
-use crate::storage::disk::Reservation;
-use crate::storage::store::tagged::Change;
-use crate::storage::store::{StoreError, WriteBatch};
+use crate::disk::Reservation;
+use crate::store::tagged::Change;
 
 /// The records of a unit test must reach the tree.
 const MAX_BUFFERED_BYTES: usize = if cfg!(test) { 8 << 10 } else { 8 << 20 };

@@ -7,19 +7,15 @@ use std::{
     thread::JoinHandle,
 };
 
+use metcd_core::wal::WalError;
 use parking_lot::{Condvar, Mutex};
 
-use super::{
-    super::{
-        WalError,
-        record::{Remove, Unit},
-    },
-    options::CHECKPOINT_BYTES,
-    removed_at_once,
-    segments::RecordLocation,
-    table::{STEP_RECORDS, Table},
-};
-use crate::storage::disk::{Reservation, SpaceWait};
+use super::super::record::{Remove, Unit};
+use super::options::CHECKPOINT_BYTES;
+use super::removed_at_once;
+use super::segments::RecordLocation;
+use super::table::{STEP_RECORDS, Table};
+use crate::disk::{Reservation, SpaceWait};
 
 /// Write cost of removing a record, for which sled rewrites the leaf.
 const LEAF_BYTES: usize = 4000;

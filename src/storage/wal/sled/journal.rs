@@ -26,14 +26,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::super::{
-    WalError,
-    error::io_error,
-    files::open_own,
-    page_cache::BLOCK_BYTES,
-    record::{Fields, Unit},
-};
-use crate::storage::{disk::SpaceWait, linux};
+use metcd_core::wal::WalError;
+
+use super::super::error::io_error;
+use super::super::files::open_own;
+use super::super::page_cache::BLOCK_BYTES;
+use super::super::record::{Fields, Unit};
+use crate::disk::SpaceWait;
+use crate::linux;
 
 /// Default size of a half.
 pub(super) const HALF_BYTES: u64 = 8 * 1024 * 1024;
@@ -362,7 +362,7 @@ impl Header {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::wal::record::Remove;
+    use crate::wal::record::Remove;
     use bytes::Bytes;
 
     const HALF: u64 = 16 * 1024;

@@ -17,15 +17,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use metcd_core::wal::WalError;
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::{
-    super::{WalError, error::io_error, record::Unit},
-    journal::{Journal, open_half},
-    options::{Options, SMALL_BYTES},
-    segments::{RecordLocation, SPARE_EXTENSION, Segments},
-};
-use crate::storage::disk::{self, Exchanger, SpaceWait};
+use super::super::error::io_error;
+use super::super::record::Unit;
+use super::journal::{Journal, open_half};
+use super::options::{Options, SMALL_BYTES};
+use super::segments::{RecordLocation, SPARE_EXTENSION, Segments};
+use crate::disk::{self, Exchanger, SpaceWait};
 
 /// Smallest average of large records per unit. Each sync of a new file also writes metadata, which costs more than the copy of a small unit.
 const MIN_UNIT_BYTES: u64 = 32 * 1024;
@@ -230,17 +230,15 @@ impl Drop for RemovedOnDrop {
 
 #[cfg(test)]
 mod tests {
-    use std::ops::ControlFlow;
-    use std::os::unix::fs::MetadataExt as _;
-
-    use bytes::Bytes;
-    use raft::eraftpb::{Entry, HardState};
-
     use super::super::{SledBackend, TailRecord};
     use super::*;
-    use crate::storage::wal::LogStart;
-    use crate::storage::wal::checked::Backend as _;
-    use crate::storage::wal::record::{Meta, Remove, encode_entry};
+    use crate::wal::checked::Backend as _;
+    use crate::wal::record::{Meta, Remove, encode_entry};
+    use bytes::Bytes;
+    use metcd_core::wal::LogStart;
+    use raft::eraftpb::{Entry, HardState};
+    use std::ops::ControlFlow;
+    use std::os::unix::fs::MetadataExt as _;
 
     const OPTIONS: Options = Options {
         sync: false,

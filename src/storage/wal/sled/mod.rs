@@ -39,16 +39,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use metcd_core::wal::{WalError, WalStats};
 
-use super::{
-    WalError, WalStats,
-    checked::{Backend, Visit},
-    error::io_error,
-    fence::DurabilityRecord,
-    files::{Claim, DirBytes},
-    record::{Meta, Remove, Unit},
-};
-use crate::storage::{disk, linux};
+use super::checked::{Backend, Visit};
+use super::error::io_error;
+use super::fence::DurabilityRecord;
+use super::files::{Claim, DirBytes};
+use super::record::{Meta, Remove, Unit};
+use crate::{disk, linux};
 use checkpointer::{Checkpointer, Journaled};
 use journal::Journal;
 use kept_halves::KeptHalves;

@@ -30,16 +30,14 @@ use std::{
     },
 };
 
+use metcd_core::wal::WalError;
 use parking_lot::Mutex;
 
-use super::super::{
-    WalError,
-    checked::lost,
-    error::io_error,
-    files::{make_dir, sync_dir},
-    record::Fields,
-};
-use crate::storage::disk::SpaceWait;
+use super::super::checked::lost;
+use super::super::error::io_error;
+use super::super::files::{make_dir, sync_dir};
+use super::super::record::Fields;
+use crate::disk::SpaceWait;
 
 pub(super) const SPARE_EXTENSION: &str = "spare";
 const BLOCK_BYTES: u64 = 4096;
@@ -325,7 +323,7 @@ impl Segments {
         state.current.take_if(|current| current.number == number);
         state.read.take_if(|(read, _)| *read == number);
         let path = self.path(number);
-        crate::storage::disk::remove_gradually(&path).map_err(io_error("remove", &path))
+        crate::disk::remove_gradually(&path).map_err(io_error("remove", &path))
     }
 
     pub(super) fn path(&self, number: u64) -> PathBuf {
@@ -358,7 +356,7 @@ fn number(name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::wal::record::HEADER_BYTES;
+    use crate::wal::record::HEADER_BYTES;
 
     const BYTES: u64 = 64 * 1024;
 

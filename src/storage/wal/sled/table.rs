@@ -13,19 +13,16 @@ use std::{
 
 use ::sled::Db;
 use bytes::Bytes;
+use metcd_core::wal::WalError;
 
-use super::{
-    super::{
-        WalError,
-        checked::{Visit, lost},
-        error::io_error,
-        files::{sync_dir, sync_tree},
-        record::{Meta, Remove, Unit, record_length},
-    },
-    options::{CHECKPOINT_BYTES, SMALL_BYTES},
-    segments::{RecordLocation, Segments},
-};
-use crate::storage::{disk::Reservation, engines};
+use super::super::checked::{Visit, lost};
+use super::super::error::io_error;
+use super::super::files::{sync_dir, sync_tree};
+use super::super::record::{Meta, Remove, Unit, record_length};
+use super::options::{CHECKPOINT_BYTES, SMALL_BYTES};
+use super::segments::{RecordLocation, Segments};
+use crate::disk::Reservation;
+use crate::engines;
 
 /// Records removed in one step.
 pub(super) const STEP_RECORDS: usize = 256;
@@ -320,11 +317,10 @@ fn sled_error(error: ::sled::Error) -> WalError {
 
 #[cfg(test)]
 mod tests {
-    use raft::eraftpb::Entry;
-
     use super::*;
-    use crate::config::WalEngine;
-    use crate::storage::wal::{self, LogStart, WalBatch};
+    use crate::wal::{self, WalEngine};
+    use metcd_core::wal::{LogStart, WalBatch};
+    use raft::eraftpb::Entry;
 
     fn entries(indices: std::ops::RangeInclusive<u64>, bytes: usize) -> Vec<Entry> {
         let entry = |index| Entry {
@@ -396,7 +392,7 @@ mod tests {
         found
     }
 
-    const HEADER: usize = crate::storage::wal::record::HEADER_BYTES;
+    const HEADER: usize = crate::wal::record::HEADER_BYTES;
 
     /// A record as the engine sees it: its length, and 10,000 bytes.
     fn record(index: u64) -> Bytes {

@@ -7,12 +7,12 @@ use std::pin::pin;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+use metcd_storage::etcd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio::time::{Instant, sleep_until};
 
 use self::pending::{Completed, PendingRenewals};
 use crate::api::etcd::header::signed;
 use crate::api::etcd::message::Stream;
-use crate::api::etcd::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use crate::api::etcd::status::Status;
 use crate::api::etcd::{Handlers, error};
 use crate::api::{CommandError, FailedRequest, RequestError, TimeoutCause, Unavailable};

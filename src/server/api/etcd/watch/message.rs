@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use metcd_storage::etcd_proto::etcdserverpb::WatchResponse;
+use metcd_storage::etcd_proto::mvccpb::Event;
+use metcd_storage::etcd_proto::mvccpb::event::EventType;
 
 use crate::api::etcd::Handlers;
 use crate::api::etcd::header::pair;
 use crate::api::etcd::message::Framed;
-use crate::api::etcd::proto::etcdserverpb::WatchResponse;
-use crate::api::etcd::proto::mvccpb::Event;
-use crate::api::etcd::proto::mvccpb::event::EventType;
 use crate::api::{self, Changes, EventKind};
 
 /// Maximum size of a fragment, unless a single event is larger.

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use metcd_storage::etcd_proto::etcdserverpb::WatchCreateRequest;
 use tokio::time::{Instant, sleep};
 
 use super::feed::{self, Attempt};
 use crate::api::WatchFilter;
 use crate::api::etcd::Handlers;
-use crate::api::etcd::proto::etcdserverpb::WatchCreateRequest;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The wait before the stream ends.

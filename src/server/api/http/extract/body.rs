@@ -3,6 +3,7 @@
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_RANGE, CONTENT_TYPE, HeaderMap, HeaderValue};
+use metcd_client::v1::Login;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -13,7 +14,6 @@ use crate::api::http::error::{ApiError, Problem};
 use crate::api::http::json::{self, invalid};
 use crate::api::http::state::{HandlerState, RequestState};
 use crate::api::{IdempotencyKey, RequestError};
-use crate::v1::Login;
 
 const MAX_LOGIN_BYTES: u64 = 16 << 10;
 

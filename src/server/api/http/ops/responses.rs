@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use metcd_client::v1::status::{self, Backup, ExhaustedLimit, Impairment, Peer, Sample};
+use metcd_core::resources::{Commands, Shortage};
 use serde_json::json;
 
 use crate::api::{self, BackupStatus, Limit, PeerProgress};
-use crate::resources::{Commands, Shortage};
-use crate::v1::status::{self, Backup, ExhaustedLimit, Impairment, Peer, Sample};
 
-pub(crate) fn shortage(shortage: &Shortage) -> status::Shortage {
+pub fn shortage(shortage: &Shortage) -> status::Shortage {
     let mut field = status::Shortage::default();
     field.limit = shortage.limit().to_owned();
     field.cause = shortage.cause();

@@ -15,6 +15,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use metcd_client::v1::GENERATED_ENTRY_ID;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -28,7 +29,6 @@ use crate::api::operations::{
     CommandError, Compare, CompareOp, CompareTarget, FailedRequest, KeySpan, KeyValue, Put, RequestError, Txn, TxnOpBody, Watch,
     WatchFilter,
 };
-use crate::v1::GENERATED_ENTRY_ID;
 
 /// Bounds of the TTL of a waiting entry with [`Tenure::Ttl`]. The lower bound tolerates a slow renewal.
 const WAITING_TTL_MS: (u64, u64) = (3_000, 10_000);
@@ -74,13 +74,13 @@ type Reply = oneshot::Sender<Result<Acquired, LockError>>;
 
 impl Lock {
     /// Waits for the lock. If the future is dropped, the contender leaves the queue.
-    pub async fn acquire(&self, claim: Claim) -> Result<Acquired, LockError> {
+    pub(crate) async fn acquire(&self, claim: Claim) -> Result<Acquired, LockError> {
         self.attempt(claim, false).await
     }
 
     /// Like [`acquire`](Self::acquire), but the contender stays in the queue until its lease ends. A client can thus wait with a series
     /// of short requests.
-    pub async fn poll(&self, claim: Claim) -> Result<Acquired, LockError> {
+    pub(crate) async fn poll(&self, claim: Claim) -> Result<Acquired, LockError> {
         if !claim.is_retryable() {
             return Err(RequestError::invalid("`keep_place` requires `lease` or an `Idempotency-Key`, which identifies the waiter").into());
         }

@@ -3,6 +3,8 @@
 //! A read finds the holder with the token. The write then runs as a nested transaction, under the comparison that this entry still exists.
 
 use bytes::Bytes;
+use metcd_core::state::command::Body;
+use metcd_core::state::outcome::Success;
 
 use super::{Dialect, LockError, compare, existence_of, get, last_read, operations, require_success, txn};
 use crate::api::operations::txn::check_txn;
@@ -10,12 +12,10 @@ use crate::api::operations::{
     Api, CommandError, Compare, CompareOp, CompareTarget, Conditions, Context, Delete, DeleteRange, DeleteRangeResult, DeleteResult,
     FailedRequest, IdempotencyKey, KeySpan, Put, PutResult, RequestError, Txn, TxnOpBody, TxnResponse, TxnResult, WriteResult, check_key,
 };
-use crate::state::command::Body;
-use crate::state::outcome::Success;
 
 /// The condition that a token holds a lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fence {
+pub(crate) struct Fence {
     /// The name of the lock.
     pub name: Bytes,
     /// The fencing token.
@@ -26,7 +26,7 @@ type Fenced<T> = Result<WriteResult<T>, LockError>;
 
 impl Api {
     /// Like [`txn`](Api::txn), under a fence.
-    pub async fn fenced_txn(
+    pub(crate) async fn fenced_txn(
         &self,
         context: &Context<'_>,
         fence: &Fence,
@@ -50,7 +50,7 @@ impl Api {
     }
 
     /// Like [`put`](Api::put), under a fence. The result does not name the lease.
-    pub async fn fenced_put(
+    pub(crate) async fn fenced_put(
         &self,
         context: &Context<'_>,
         fence: &Fence,
@@ -68,7 +68,7 @@ impl Api {
     }
 
     /// Like [`delete`](Api::delete), under a fence.
-    pub async fn fenced_delete(
+    pub(crate) async fn fenced_delete(
         &self,
         context: &Context<'_>,
         fence: &Fence,
@@ -92,7 +92,7 @@ impl Api {
     }
 
     /// Like [`delete_range`](Api::delete_range), under a fence.
-    pub async fn fenced_delete_range(
+    pub(crate) async fn fenced_delete_range(
         &self,
         context: &Context<'_>,
         fence: &Fence,

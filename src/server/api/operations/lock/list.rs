@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use metcd_client::v1::lock_of_entry;
+use metcd_core::state::reader::{ReadError, StateReader};
 
 use super::{Queue, read_queue};
 use crate::api::operations::request::Request;
 use crate::api::operations::scans::memory_of;
 use crate::api::operations::{Api, Context, FailedRequest, KeySpan};
-use crate::state::reader::{ReadError, StateReader};
-use crate::v1::lock_of_entry;
 
 /// A page ends early when its keys and values exceed this size.
 const MAX_PAGE_BYTES: usize = 16 << 20;
 
 /// A page of locks and elections that have a holder.
 #[derive(Debug, Clone, PartialEq)]
-pub struct LockPage {
+pub(crate) struct LockPage {
     /// The revision of the read.
     pub revision: u64,
     /// Sorted by name.
@@ -27,7 +27,7 @@ pub struct LockPage {
 
 impl Api {
     /// Lists up to `limit` locks whose names have a prefix and follow `after`, each with the values of up to `values` entries.
-    pub async fn locks(
+    pub(crate) async fn locks(
         &self,
         context: &Context<'_>,
         prefix: Bytes,

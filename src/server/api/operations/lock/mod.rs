@@ -21,20 +21,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-pub use self::acquire::{Claim, Tenure};
-pub use self::fence::Fence;
-pub use self::list::LockPage;
+pub use self::acquire::Claim;
+pub(crate) use self::acquire::Tenure;
+pub(crate) use self::fence::Fence;
 pub(super) use self::reads::QueueReads;
+use metcd_client::v1::lock_of_entry;
+use metcd_core::state::command::{Body, Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, Put, Txn, TxnGet, TxnOp, TxnOpBody};
+use metcd_core::state::folders::FolderQuery;
+use metcd_core::state::outcome::{KeyValue, TxnResult};
+use metcd_core::state::reader::{RangeQuery, ReadError, StateReader};
+use metcd_core::state::watch::WatchFilter;
+
 use super::context::{Caller, Consistency, Context, IdempotencyKey, WriteResult, Written};
 use super::error::{FailedRequest, RequestError};
 use super::request::Request;
 use super::{Api, CommandError, GetResult, Stages, Unavailable, Watch};
-use crate::state::command::{Body, Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, Put, Txn, TxnGet, TxnOp, TxnOpBody};
-use crate::state::folders::FolderQuery;
-use crate::state::outcome::{KeyValue, TxnResult};
-use crate::state::reader::{RangeQuery, ReadError, StateReader};
-use crate::state::watch::WatchFilter;
-use crate::v1::lock_of_entry;
 
 /// Delay before a step is retried after a transient error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -47,7 +48,7 @@ const MAX_VALUE_BYTES: usize = 4 << 20;
 
 /// The entries of a lock that was not acquired.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Held {
+pub(crate) struct Held {
     /// The first entry.
     pub holder: KeyValue,
     /// The entry of the contender, if it keeps its place.
@@ -56,7 +57,7 @@ pub struct Held {
 
 /// The cause of a failed request that concerns a lock or an election.
 #[derive(Debug, Clone, PartialEq)]
-pub enum LockError {
+pub(crate) enum LockError {
     /// The time for the acquisition is over.
     Held(Box<Held>),
     /// The entry does not exist, or is not the holder.
@@ -92,7 +93,7 @@ impl From<RequestError> for LockError {
 
 /// The differences between the API layers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dialect {
+pub(crate) enum Dialect {
     /// A waiter fails if its member is unavailable.
     Native,
     /// As in etcd, a waiter outlasts a quorum loss and polls at the limit of watches.
@@ -101,7 +102,7 @@ pub enum Dialect {
 
 /// The first entries of a lock at one revision.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Queue {
+pub(crate) struct Queue {
     /// The name of the lock.
     pub name: Bytes,
     /// The revision of the read.
@@ -140,7 +141,7 @@ impl Queue {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Acquired {
+pub(crate) struct Acquired {
     /// A revision at which the lock was held.
     pub revision: u64,
     /// The holder's entry.
@@ -151,7 +152,7 @@ pub struct Acquired {
 
 /// Selects an entry of a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EntryId {
+pub(crate) enum EntryId {
     /// By its fencing token.
     Token(u64),
     /// By its lease.
@@ -160,7 +161,7 @@ pub enum EntryId {
 
 /// A caller's handle to one lock or election. An operation can outlive its request, so each step gets a new deadline.
 #[derive(Clone)]
-pub struct Lock {
+pub(crate) struct Lock {
     api: Api,
     name: Bytes,
     dialect: Dialect,
@@ -173,7 +174,7 @@ pub struct Lock {
 
 impl Api {
     /// Returns a handle to a lock. Each step has the time that is left in `context` now.
-    pub fn lock(&self, context: &Context<'_>, name: Bytes, dialect: Dialect) -> Lock {
+    pub(crate) fn lock(&self, context: &Context<'_>, name: Bytes, dialect: Dialect) -> Lock {
         Lock {
             api: self.clone(),
             name,
@@ -186,14 +187,20 @@ impl Api {
     }
 
     /// Reads a key that a client presents as an entry. A data key counts as missing.
-    pub async fn lock_entry(&self, context: &Context<'_>, key: &[u8]) -> Result<GetResult, FailedRequest> {
+    pub(crate) async fn lock_entry(&self, context: &Context<'_>, key: &[u8]) -> Result<GetResult, FailedRequest> {
         let mut found = self.get(context, key, None).await?;
         found.kv = found.kv.filter(is_entry);
         Ok(found)
     }
 
     /// Reads the queue of a lock with the values of up to `values` entries. It is the same in each dialect.
-    pub async fn queue(&self, context: &Context<'_>, name: &Bytes, _dialect: Dialect, values: usize) -> Result<Queue, FailedRequest> {
+    pub(crate) async fn queue(
+        &self,
+        context: &Context<'_>,
+        name: &Bytes,
+        _dialect: Dialect,
+        values: usize,
+    ) -> Result<Queue, FailedRequest> {
         self.select_in_queue(context, name, values, WholeQueue::head).await
     }
 
@@ -216,12 +223,12 @@ impl Lock {
     }
 
     /// Reads the holder with its value.
-    pub async fn queue(&self) -> Result<Queue, FailedRequest> {
+    pub(crate) async fn queue(&self) -> Result<Queue, FailedRequest> {
         self.api.queue(&self.context(), &self.name, self.dialect, 1).await
     }
 
     /// Waits until the holder of `seen` or its value may have changed, at most until `until`. Returns the queue after the wait.
-    pub async fn queue_after(&self, seen: &Queue, until: Instant) -> Result<Queue, FailedRequest> {
+    pub(crate) async fn queue_after(&self, seen: &Queue, until: Instant) -> Result<Queue, FailedRequest> {
         let span = match seen.entries.first() {
             Some(holder) => KeySpan::single(&holder.key),
             None => span_of(&self.name),
@@ -234,7 +241,7 @@ impl Lock {
     }
 
     /// Like [`queue`](Self::queue), but retries the errors that the dialect outlasts.
-    pub async fn current_queue(&self) -> Result<Queue, FailedRequest> {
+    pub(crate) async fn current_queue(&self) -> Result<Queue, FailedRequest> {
         loop {
             match self.queue().await {
                 Ok(queue) => return Ok(queue),
@@ -244,7 +251,7 @@ impl Lock {
     }
 
     /// Renews the lease of the holder with this token, and replaces its value if one is given.
-    pub async fn renew(&self, token: u64, value: Option<Bytes>) -> Result<Acquired, LockError> {
+    pub(crate) async fn renew(&self, token: u64, value: Option<Bytes>) -> Result<Acquired, LockError> {
         let queue = self.queue().await?;
         let mut revision = queue.revision;
         let mut entry = queue.holder_with(token).ok_or(LockError::lost_at(revision))?.clone();
@@ -259,7 +266,7 @@ impl Lock {
     }
 
     /// Replaces the value of an entry, and its lease if one is given. Returns the revision.
-    pub async fn proclaim(&self, key: &Bytes, token: u64, lease: Option<u64>, value: Bytes) -> Result<u64, LockError> {
+    pub(crate) async fn proclaim(&self, key: &Bytes, token: u64, lease: Option<u64>, value: Bytes) -> Result<u64, LockError> {
         let put = Put {
             key: key.clone(),
             value,
@@ -272,7 +279,7 @@ impl Lock {
     }
 
     /// Deletes the entry of a holder or a waiter.
-    pub async fn release(&self, id: EntryId, idempotency: Option<IdempotencyKey>) -> Result<WriteResult<TxnResult>, LockError> {
+    pub(crate) async fn release(&self, id: EntryId, idempotency: Option<IdempotencyKey>) -> Result<WriteResult<TxnResult>, LockError> {
         let is_wanted = |entry: &&KeyValue| match id {
             EntryId::Token(token) => entry.create_revision == token,
             EntryId::Lease(lease) => entry.lease == lease,
@@ -286,7 +293,7 @@ impl Lock {
     }
 
     /// Deletes an entry if it still exists. Returns the resulting revision.
-    pub async fn remove(&self, key: &Bytes, token: u64) -> Result<u64, FailedRequest> {
+    pub(crate) async fn remove(&self, key: &Bytes, token: u64) -> Result<u64, FailedRequest> {
         Ok(self.write(vec![is_created_at(key, token)], vec![delete(key)]).await?.revision)
     }
 

@@ -7,13 +7,13 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use metcd_core::state::reader::StateReader;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{WholeQueue, read_queue};
 use crate::api::operations::scans::blocking;
 use crate::api::operations::{FailedRequest, RequestError};
-use crate::state::reader::StateReader;
 
 /// The name of a lock, and the number of values to read.
 type Query = (Bytes, usize);
@@ -128,17 +128,15 @@ impl QueueReads {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use futures_util::FutureExt as _;
-
     use super::*;
-    use crate::state::State;
-    use crate::storage::store::MemoryStore;
+    use futures_util::FutureExt as _;
+    use metcd_core::kv_store::MemoryStore;
+    use metcd_core::state::State;
+    use std::time::Duration;
 
     fn state() -> State {
         let mut state = State::open(Arc::new(MemoryStore::new())).unwrap();
-        let member = crate::state::command::MemberRecord {
+        let member = metcd_core::state::command::MemberRecord {
             id: 1,
             ..Default::default()
         };

@@ -1,13 +1,12 @@
 //! bcrypt hashes, which are the only password hashes of etcd. As in etcd, a hash covers the first 72 bytes of a password.
 
+use metcd_core::state::auth::command::{AddBcrypt, AuthChange};
+use metcd_core::state::{StateReader, level};
 use tokio::time::{Instant, timeout_at};
 
 use super::Algorithm;
 use crate::api::operations::request::Request;
 use crate::api::operations::{Api, Caller, Context, Credentials, FailedRequest};
-use crate::state::StateReader;
-use crate::state::auth::command::{AddBcrypt, AuthChange};
-use crate::state::level;
 
 /// The default of etcd's `--bcrypt-cost`.
 const COST: u32 = 10;
@@ -82,7 +81,7 @@ mod tests {
     #[test]
     fn hash_has_the_format_of_etcd_and_matches_only_its_password() {
         let hash = hashed("correct horse", [7; 16]).unwrap();
-        assert!(hash.starts_with("$2a$10$") && crate::state::auth::is_bcrypt(&hash), "{hash}");
+        assert!(hash.starts_with("$2a$10$") && metcd_core::state::auth::is_bcrypt(&hash), "{hash}");
         assert!(is_right("correct horse", &hash) && !is_right("correct horsf", &hash) && !is_right("", &hash));
         assert!(!is_right("correct horse", &hash.replace("$10$", "$99$")));
     }

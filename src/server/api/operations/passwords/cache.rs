@@ -7,10 +7,10 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use metcd_core::state::auth::reader::KnownPassword;
 use tokio::time::Instant;
 
 use super::queue::network_of;
-use crate::state::auth::reader::KnownPassword;
 
 /// Wrong passwords per period. Hashing by itself allows about ten times as many.
 const MAX_MISSES: u32 = 10;

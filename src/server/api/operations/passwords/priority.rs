@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::storage::linux;
+use metcd_storage::linux;
 
 /// The number of hashes that keep their priority after a quiet period: about one second of processor time.
 const BURST: u32 = 32;

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use metcd_core::state::command::MemberRecord;
+
 use super::*;
 use crate::config::{Config, InitialMember};
 use crate::datadir::origin::{Founding, Origin};
-use crate::server::cluster_check::rules::Action;
-use crate::state::command::MemberRecord;
+use crate::startup::cluster_check::rules::Action;
 
 const OWN: u64 = 1;
 const OTHER: u64 = 2;

@@ -14,12 +14,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use metcd_storage::snapshot::etcd::Comparison;
+
 use super::{Cluster, Decision, LISTEN_FOR, Own, Survey, WAIT_FOR_ALL, WAIT_FOR_START, Wait, objection, wait};
 use crate::datadir::origin::{EtcdPast, Founding};
-use crate::server::addresses::is_same_url;
-use crate::server::level;
-use crate::server::probe::{EtcdLog, Response};
-use crate::snapshot::etcd::Comparison;
+use crate::startup::addresses::is_same_url;
+use crate::startup::level;
+use crate::startup::probe::{EtcdLog, Response};
 
 const REJOIN: &str = "To use that cluster, move this data directory away, run `etcdctl member remove` if this member is listed, and add it \
                       again";
@@ -44,7 +45,7 @@ impl EtcdLog {
     }
 
     /// Compares the content of two members of one cluster.
-    pub fn compare(&self, other: &EtcdLog) -> Comparison {
+    pub(crate) fn compare(&self, other: &EtcdLog) -> Comparison {
         match (&self.content, &other.content) {
             (Some(own), Some(other)) => own.compare(other),
             (None, _) | (_, None) => Comparison::Unknown,
@@ -83,7 +84,7 @@ impl Own<'_> {
     }
 
     /// Whether the responses show that this process is the registered member, despite [`EtcdLog::unconfirmed_url`].
-    pub fn is_address_confirmed(&self, survey: &Survey) -> bool {
+    pub(crate) fn is_address_confirmed(&self, survey: &Survey) -> bool {
         let Some(log) = self.etcd else { return false };
         if self.is_forced_copy() {
             return false;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::config::{Flag, FlagValue, Sources};
 use crate::datadir::unbound::{Ballot, Proposal, RestoredState};
-use crate::replication::raft_loop::{CheckReport, CheckState};
+use crate::raft_loop::{CheckReport, CheckState};
 
 const URLS: [&str; 3] = ["http://a:1", "http://b:1", "http://c:1"];
 /// A member that no setting names.
@@ -527,7 +527,7 @@ fn conversion_prefers_compared_content_at_each_level() {
         let report = Report {
             id: Some(2),
             level,
-            etcd: Some(log(2, Some(crate::snapshot::etcd::Digests::default()))),
+            etcd: Some(log(2, Some(metcd_storage::snapshot::etcd::Digests::default()))),
             ..Report::default()
         };
         let mut survey = survey(&first_member(&config, &directory), [Kind::Silent; 2], None, WAIT_FOR_ALL);

@@ -14,8 +14,10 @@
 mod read;
 mod write;
 
-pub use self::read::{Cursor, Database, Source};
-pub use self::write::{Layout, Writer};
+pub use self::read::Database;
+pub(crate) use self::read::{Cursor, Source};
+pub(crate) use self::write::Layout;
+pub use self::write::Writer;
 
 /// The page size of written files. etcd reads it on all platforms.
 pub const PAGE_BYTES: usize = 4096;
@@ -35,7 +37,7 @@ const META: u16 = 4;
 const IS_BUCKET: u32 = 1;
 
 /// Returns whether the first bytes of a file belong to a bbolt file.
-pub fn has_magic(head: &[u8]) -> bool {
+pub(crate) fn has_magic(head: &[u8]) -> bool {
     head.get(HEADER_BYTES..HEADER_BYTES + 4) == Some(&MAGIC.to_le_bytes()[..])
 }
 

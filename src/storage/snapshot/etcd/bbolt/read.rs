@@ -133,7 +133,7 @@ impl Database {
     ///
     /// # Errors
     /// The source is unreadable or has no valid meta page.
-    pub fn is_newest(&self) -> Result<bool, EtcdFileError> {
+    pub(crate) fn is_newest(&self) -> Result<bool, EtcdFileError> {
         Ok(Meta::newest(&*self.source)?.transaction == self.meta.transaction)
     }
 

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use metcd_core::state::HistoryEntry;
+use metcd_core::state::outcome::KeyValue;
 
 use super::spans::{Span, Spans};
 use crate::etcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -10,8 +12,6 @@ use crate::etcd_proto::etcdserverpb::request_op::Request as Operation;
 use crate::etcd_proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
 use crate::snapshot::etcd::EtcdFileError;
 use crate::snapshot::etcd::content::Content;
-use crate::state::HistoryEntry;
-use crate::state::outcome::KeyValue;
 
 pub(super) fn operations(branch: &[RequestOp]) -> impl Iterator<Item = &Operation> {
     branch.iter().filter_map(|operation| operation.request.as_ref())

@@ -5,7 +5,7 @@ use prost::{Message, Oneof};
 use crate::etcd_proto::etcdserverpb as pb;
 
 #[derive(Message)]
-pub struct Request {
+pub(crate) struct Request {
     #[prost(message, optional, tag = "100")]
     pub caller: Option<Caller>,
     #[prost(oneof = "Write", tags = "4, 5, 6, 7, 8, 9, 10")]
@@ -15,7 +15,7 @@ pub struct Request {
 }
 
 #[derive(Message)]
-pub struct Caller {
+pub(crate) struct Caller {
     /// Unique for each request.
     #[prost(uint64, tag = "1")]
     pub request_id: u64,
@@ -27,7 +27,7 @@ pub struct Caller {
 }
 
 #[derive(Oneof)]
-pub enum Write {
+pub(crate) enum Write {
     #[prost(message, tag = "4")]
     Put(pb::PutRequest),
     #[prost(message, tag = "5")]
@@ -46,7 +46,7 @@ pub enum Write {
 
 impl Write {
     /// Returns a put, a delete or a transaction as a transaction.
-    pub fn as_txn(&self) -> Option<pb::TxnRequest> {
+    pub(crate) fn as_txn(&self) -> Option<pb::TxnRequest> {
         let operation = match self {
             Write::Put(put) => pb::request_op::Request::RequestPut(put.clone()),
             Write::Delete(delete) => pb::request_op::Request::RequestDeleteRange(delete.clone()),
@@ -61,7 +61,7 @@ impl Write {
 }
 
 #[derive(Oneof)]
-pub enum UserChange {
+pub(crate) enum UserChange {
     #[prost(message, tag = "1000")]
     Enable(pb::AuthEnableRequest),
     #[prost(message, tag = "1011")]

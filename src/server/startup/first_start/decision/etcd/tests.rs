@@ -1,10 +1,11 @@
+use metcd_core::state::command::MemberRecord;
+
 use super::*;
 use crate::config::{AsEtcd, Config};
 use crate::datadir::unbound::Unbound;
-use crate::replication::raft_loop::{CheckReport, CheckState};
-use crate::server::first_start::decision::{Join, Peer, Wait};
-use crate::server::probe::{Remote, Report};
-use crate::state::command::MemberRecord;
+use crate::raft_loop::{CheckReport, CheckState};
+use crate::startup::first_start::decision::{Join, Peer, Wait};
+use crate::startup::probe::{Remote, Report};
 
 const ETCD: u64 = 0xe7cd;
 

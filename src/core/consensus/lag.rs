@@ -114,7 +114,7 @@ impl Consensus {
     }
 
     /// Whether a peer has not responded to this leader for an election timeout. A new leader cannot know that yet.
-    pub fn is_silent(&self, id: u64) -> bool {
+    pub(crate) fn is_silent(&self, id: u64) -> bool {
         self.has_led_for_a_timeout() && id != self.options.id && !self.responds(id)
     }
 

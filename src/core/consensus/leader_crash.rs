@@ -23,7 +23,7 @@ pub(super) struct Suspicion {
 
 impl Consensus {
     /// Returns the leader if its heartbeat is overdue. The caller tries to connect to it.
-    pub fn silent_leader(&self) -> Option<u64> {
+    pub(crate) fn silent_leader(&self) -> Option<u64> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Follower {
             return None;

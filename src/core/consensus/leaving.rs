@@ -56,7 +56,7 @@ impl Consensus {
     }
 
     /// Whether this member is the leader and can confirm that removed members outside [`leaving`](Self::leaving) are no longer needed.
-    pub fn knows_the_departed(&self) -> bool {
+    pub(crate) fn knows_the_departed(&self) -> bool {
         self.is_leader() && self.node.raft.commit_to_current_term()
     }
 

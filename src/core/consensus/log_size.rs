@@ -42,7 +42,7 @@ impl LogSize {
     }
 
     /// Discards entries up to `index`.
-    pub fn forget(&mut self, index: LogIndex) {
+    pub(crate) fn forget(&mut self, index: LogIndex) {
         self.begin = self.end_at(index);
         let kept = self.ends.partition_point(|&(at, _)| at <= index);
         self.ends.drain(..kept);

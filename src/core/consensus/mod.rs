@@ -271,7 +271,7 @@ impl Consensus {
     }
 
     /// Sets the wall-clock time for new entries. Must not be called until all members can decode it.
-    pub fn set_time_of_day(&mut self, day_ms: u64) {
+    pub(crate) fn set_time_of_day(&mut self, day_ms: u64) {
         self.clock.set_time_of_day(day_ms, self.now_ms);
     }
 
@@ -619,7 +619,7 @@ impl Consensus {
     }
 
     /// Returns the cluster time, which advances only on the leader ([`cluster_clock`]).
-    pub fn stamp(&self) -> Stamp {
+    pub(crate) fn stamp(&self) -> Stamp {
         self.clock.stamp(self.now_ms)
     }
 

@@ -104,7 +104,7 @@ impl Consensus {
     }
 
     /// Takes the latest unwritten hard state. It is written during graceful shutdown to preserve the commit index.
-    pub fn take_lazy_hard_state(&mut self) -> Option<HardState> {
+    pub(crate) fn take_lazy_hard_state(&mut self) -> Option<HardState> {
         self.durability.take_hard_state()
     }
 

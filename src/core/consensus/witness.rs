@@ -65,7 +65,7 @@ fn is_replication_response(message: &Message) -> bool {
 
 impl Consensus {
     /// Whether `id` is this witness, or a peer that has responded as a witness.
-    pub fn is_witness(&self, id: u64) -> bool {
+    pub(crate) fn is_witness(&self, id: u64) -> bool {
         (id == self.options.id && self.options.witness) || self.node.store().is_witness(id)
     }
 

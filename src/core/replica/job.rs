@@ -146,7 +146,7 @@ impl Fatal {
     }
 
     /// Creates the error for a member that was removed from the cluster. The server puts the member in front of the reason.
-    pub fn removed() -> Fatal {
+    pub(crate) fn removed() -> Fatal {
         Fatal {
             reason: "was removed from the cluster and is stopping".to_owned(),
             verdict: Verdict::Removed,

@@ -33,7 +33,7 @@ pub struct Reconciler {
 
 impl Reconciler {
     /// Resets the state when this member is not the leader.
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.caught_up.clear();
     }
 

@@ -94,21 +94,28 @@ fn parts_if_small(bytes: u64, free_bytes: u64) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
+    use std::task::{Context, Poll, Waker};
 
     use super::*;
+
+    fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
+        match std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(value) => Some(value),
+            Poll::Pending => None,
+        }
+    }
 
     #[test]
     fn deletion_waits_for_two_reads_at_most_and_starves_none() {
         let turns = Turns::default();
-        let mut turn = turns.wait(true).now_or_never().unwrap();
+        let mut turn = poll_once(turns.wait(true)).unwrap();
         let kinds = [true, true, true, false, false];
         let mut waiting = Vec::from_iter(kinds.into_iter().enumerate().map(|(n, is_read)| (n, Box::pin(turns.wait(is_read)))));
-        assert!(waiting.iter_mut().all(|(_, wait)| wait.now_or_never().is_none()));
+        assert!(waiting.iter_mut().all(|(_, wait)| poll_once(wait).is_none()));
         for expected in [0, 3, 4, 1, 2] {
             drop(turn.take());
             waiting.retain_mut(|(n, wait)| {
-                let Some(permit) = wait.now_or_never() else { return true };
+                let Some(permit) = poll_once(wait) else { return true };
                 assert_eq!(*n, expected);
                 turn = permit;
                 false
@@ -120,26 +127,26 @@ mod tests {
     #[test]
     fn cancelled_wait_blocks_no_request() {
         let turns = Turns::default();
-        let turn = turns.wait(false).now_or_never().unwrap();
-        assert!(turns.wait(true).now_or_never().is_none() && turns.is_taken());
+        let turn = poll_once(turns.wait(false)).unwrap();
+        assert!(poll_once(turns.wait(true)).is_none() && turns.is_taken());
         drop(turn);
         assert!(!turns.is_taken());
-        assert!(turns.wait(true).now_or_never().is_some());
+        assert!(poll_once(turns.wait(true)).is_some());
     }
 
     #[test]
     fn small_commands_are_concurrent_until_their_sum_is_large() {
         let (turns, free_bytes) = (Turns::default(), 1 << 30);
-        let _turn = turns.wait(true).now_or_never().unwrap();
+        let _turn = poll_once(turns.wait(true)).unwrap();
         assert!(turns.try_small_command(free_bytes / 16, free_bytes).is_none());
         assert!(turns.try_small_command(1, 0).is_none());
         let admitted = Vec::from_iter(std::iter::from_fn(|| turns.try_small_command(1 << 20, free_bytes)));
         assert_eq!(admitted.len(), 256);
         let mut next = Box::pin(turns.wait_as_command(1 << 20, free_bytes, false));
-        assert!((&mut next).now_or_never().is_none());
+        assert!(poll_once(&mut next).is_none());
         drop(admitted);
-        assert!(next.now_or_never().flatten().is_some(), "it needs no turn");
-        assert!(turns.wait_as_command(free_bytes / 16, free_bytes, false).now_or_never().is_none());
+        assert!(poll_once(next).flatten().is_some(), "it needs no turn");
+        assert!(poll_once(turns.wait_as_command(free_bytes / 16, free_bytes, false)).is_none());
     }
 
     #[test]
@@ -148,7 +155,7 @@ mod tests {
         let share = turns.try_small_command(1 << 20, free_bytes).unwrap();
         assert!(turns.covers(&share, 1 << 20, free_bytes / 4 * 3));
         assert!(!turns.covers(&share, 1 << 20, free_bytes / 3) && !turns.covers(&share, 3 << 20, free_bytes));
-        let turn = turns.wait(false).now_or_never().flatten().unwrap();
+        let turn = poll_once(turns.wait(false)).flatten().unwrap();
         assert!(turns.covers(&turn, free_bytes, free_bytes));
     }
 }

@@ -16,7 +16,7 @@ pub struct Advice(&'static str, &'static str);
 
 impl Advice {
     /// Returns the text for the command line of this process.
-    pub fn text(self) -> &'static str {
+    pub(crate) fn text(self) -> &'static str {
         if IS_FOR_ETCD.load(Ordering::Relaxed) { self.1 } else { self.0 }
     }
 }

@@ -126,7 +126,7 @@ impl Kind {
 
     /// Describes the valid values, such as `10ms to 1s` or `One of "text", "json"`, if the type has bounds or choices.
     #[cfg(test)]
-    pub fn range(&self) -> Option<String> {
+    pub(crate) fn range(&self) -> Option<String> {
         match self {
             Self::Integer(min, max) => Some(format!("{min} to {max}")),
             Self::Size(min, max) => Some(format!("{} to {}", format_size(*min), format_size(*max))),

@@ -279,12 +279,12 @@ impl DataDir {
     }
 
     /// Returns the path of the directory.
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Returns the directory of the log.
-    pub fn wal_dir(&self) -> PathBuf {
+    pub(crate) fn wal_dir(&self) -> PathBuf {
         names::locate(&self.path, WAL_NAME)
     }
 
@@ -294,7 +294,7 @@ impl DataDir {
     }
 
     /// Returns the directory of the snapshots.
-    pub fn snapshot_dir(&self) -> PathBuf {
+    pub(crate) fn snapshot_dir(&self) -> PathBuf {
         names::locate(&self.path, SNAPSHOTS_NAME)
     }
 
@@ -304,17 +304,17 @@ impl DataDir {
     }
 
     /// Returns the stored member ID, or the configured ID for a new directory. `None` while a joining member waits for its ID.
-    pub fn node_id(&self) -> Option<u64> {
+    pub(crate) fn node_id(&self) -> Option<u64> {
         self.identity.node_id
     }
 
     /// Returns the boot ID, which increases at each start.
-    pub fn boot(&self) -> u64 {
+    pub(crate) fn boot(&self) -> u64 {
         self.boot
     }
 
     /// Returns true until the member has bootstrapped or joined a cluster.
-    pub fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         self.identity.cluster_id.is_none()
     }
 

@@ -79,17 +79,17 @@ pub struct Claim {
 
 impl Claim {
     /// Reads the file. A corrupted file is a claim of an unknown cluster.
-    pub fn read(data_dir: &Path) -> Option<Claim> {
+    pub(crate) fn read(data_dir: &Path) -> Option<Claim> {
         read_toml(&data_dir.join(CLAIM_NAME)).unwrap_or_else(|_| Some(Claim::default()))
     }
 
     /// Writes the file durably.
-    pub fn write(&self, data_dir: &Path) -> Result<(), DataDirError> {
+    pub(crate) fn write(&self, data_dir: &Path) -> Result<(), DataDirError> {
         write_toml(&data_dir.join(CLAIM_NAME), self)
     }
 
     /// Deletes the file durably.
-    pub fn remove(data_dir: &Path) -> Result<(), DataDirError> {
+    pub(crate) fn remove(data_dir: &Path) -> Result<(), DataDirError> {
         super::unbound::remove_durably(data_dir, CLAIM_NAME).map_err(|source| DataDirError::io(data_dir, source))
     }
 }
@@ -142,7 +142,7 @@ impl Origin {
     }
 
     /// Writes the file durably.
-    pub fn write(&self, data_dir: &Path) -> Result<(), DataDirError> {
+    pub(crate) fn write(&self, data_dir: &Path) -> Result<(), DataDirError> {
         write_toml(&data_dir.join(ORIGIN_NAME), self)
     }
 }

@@ -16,7 +16,7 @@ pub(super) const DISCARDED_NAME: &str = "discarded";
 
 /// The content of `first-start.toml`. The file is deleted when the directory is bound to its cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unbound {
+pub(crate) struct Unbound {
     /// Set by a restore or a recovery.
     pub restored: Option<RestoredState>,
     /// The votes of this member on the identity of a new cluster.
@@ -25,7 +25,7 @@ pub struct Unbound {
 
 /// The first state of a cluster that has not started yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoredState {
+pub(crate) struct RestoredState {
     /// Equal on all members that were restored from one backup with one member list.
     #[serde(with = "hex_always")]
     pub fingerprint: u64,
@@ -40,7 +40,7 @@ pub struct RestoredState {
 
 /// The durable state of one member in the agreement on a new cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Votes {
+pub(crate) struct Votes {
     /// The votes apply only to members with this fingerprint.
     #[serde(with = "hex_always")]
     pub fingerprint: u64,
@@ -52,7 +52,7 @@ pub struct Votes {
 
 /// Orders proposals. Each member has its own ballots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Ballot {
+pub(crate) struct Ballot {
     /// Increases with each attempt.
     pub round: u32,
     /// The proposing member.
@@ -61,7 +61,7 @@ pub struct Ballot {
 
 /// The proposed identity of a new cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Proposal {
+pub(crate) struct Proposal {
     pub ballot: Ballot,
     /// A random number.
     #[serde(with = "hex_always")]
@@ -75,7 +75,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The file is unreadable or corrupted.
-    pub fn unbound(&self) -> Result<Option<Unbound>, DataDirError> {
+    pub(crate) fn unbound(&self) -> Result<Option<Unbound>, DataDirError> {
         // An older release starts a restored directory without deleting the file.
         if !self.is_new() && self.identity.has_log {
             return Ok(None);
@@ -99,7 +99,7 @@ impl DataDir {
     ///
     /// # Errors
     /// See [`set_cluster`](Self::set_cluster).
-    pub fn bind(&mut self, cluster_id: u64, node_id: u64) -> Result<(), DataDirError> {
+    pub(crate) fn bind(&mut self, cluster_id: u64, node_id: u64) -> Result<(), DataDirError> {
         if self.unbound()?.is_some() {
             self.identity.cluster_id = None;
         }
@@ -154,7 +154,7 @@ pub(super) fn clear_data(path: &Path) -> io::Result<()> {
 }
 
 /// Deletes the content of a directory durably, if the directory exists.
-pub fn empty(directory: &Path) -> io::Result<()> {
+pub(crate) fn empty(directory: &Path) -> io::Result<()> {
     if !directory.is_dir() {
         return Ok(());
     }

@@ -86,14 +86,14 @@ struct Remembered {
 
 impl LastToken {
     /// Returns the cached value if the header matches.
-    pub fn get<T: Send + Sync + 'static>(&self, header: &HeaderValue) -> Option<Arc<T>> {
+    pub(crate) fn get<T: Send + Sync + 'static>(&self, header: &HeaderValue) -> Option<Arc<T>> {
         let last = self.0.lock();
         let last = last.as_ref().filter(|last| is_same(&last.header, header.as_bytes()))?;
         last.made.clone().downcast().ok()
     }
 
     /// Replaces the cached entry.
-    pub fn set<T: Send + Sync + 'static>(&self, header: &HeaderValue, made: Arc<T>) {
+    pub(crate) fn set<T: Send + Sync + 'static>(&self, header: &HeaderValue, made: Arc<T>) {
         let header = header.as_bytes().into();
         *self.0.lock() = Some(Remembered { header, made });
     }

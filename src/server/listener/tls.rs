@@ -142,7 +142,7 @@ impl Acceptor {
     }
 
     /// Sets the configuration for new connections.
-    pub fn replace(&self, config: Arc<ServerConfig>) {
+    pub(crate) fn replace(&self, config: Arc<ServerConfig>) {
         *self.config.write() = config;
     }
 

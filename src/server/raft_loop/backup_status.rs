@@ -152,7 +152,7 @@ impl BackupShared {
 
 impl BackupStatus {
     /// Returns the current error, if any.
-    pub fn error(&self) -> Option<&str> {
+    pub(crate) fn error(&self) -> Option<&str> {
         let errors = [&self.upload_error, &self.maintenance_error, &self.members_error];
         errors.into_iter().find_map(Option::as_deref)
     }

@@ -16,10 +16,10 @@ use tokio::time::Instant;
 use super::stages::ProposalResult;
 
 /// Channel for the result of a proposal.
-pub struct Reply(pub(crate) oneshot::Sender<ProposalResult>);
+pub(crate) struct Reply(pub(crate) oneshot::Sender<ProposalResult>);
 
 /// An input of the replica task other than a timer.
-pub enum Event {
+pub(crate) enum Event {
     Propose {
         /// The command.
         proposal: Proposal,
@@ -63,14 +63,14 @@ pub enum Event {
 }
 
 /// Guard that counts messages until the replica has dequeued them.
-pub struct Queued {
+pub(crate) struct Queued {
     count: usize,
     total: Arc<AtomicUsize>,
 }
 
 impl Queued {
     /// Adds `count` messages to `total`. Returns `None` if more than `max` are already queued.
-    pub fn count(total: &Arc<AtomicUsize>, count: usize, max: usize) -> Option<Queued> {
+    pub(crate) fn count(total: &Arc<AtomicUsize>, count: usize, max: usize) -> Option<Queued> {
         let queued = Queued {
             count,
             total: total.clone(),

@@ -18,7 +18,7 @@ const RETAINED_APPENDS: usize = 64;
 
 /// Metrics of the WAL thread.
 #[derive(Debug, Default)]
-pub struct WalMetrics {
+pub(crate) struct WalMetrics {
     stats: RwLock<WalStats>,
     /// Durations of durable appends: write and sync.
     pub appends: Histogram,
@@ -106,7 +106,7 @@ impl WalMetrics {
     }
 
     /// Returns the statistics of the WAL engine.
-    pub fn stats(&self) -> WalStats {
+    pub(crate) fn stats(&self) -> WalStats {
         *self.stats.read()
     }
 }

@@ -93,7 +93,7 @@ const REACHED_WITHIN: Duration = Duration::from_secs(3);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Configuration of the runtime.
-pub struct Options {
+pub(crate) struct Options {
     /// Length of a tick.
     pub tick: Duration,
     pub election_timeout: Duration,
@@ -106,14 +106,14 @@ pub struct Options {
 }
 
 /// The task and the threads, to be joined after [`Event::Stop`].
-pub struct Threads {
+pub(crate) struct Threads {
     replica: JoinHandle<()>,
     others: Vec<std::thread::JoinHandle<()>>,
 }
 
 impl Threads {
     /// Waits for the task and all threads to finish.
-    pub async fn join(self) {
+    pub(crate) async fn join(self) {
         if let Err(error) = self.replica.await {
             tracing::error!(%error, "the replica task terminated abnormally");
         }
@@ -191,7 +191,7 @@ struct RaftLoop {
     clippy::disallowed_methods,
     reason = "the producers of these queues are bounded, see the module documentation"
 )]
-pub fn start(
+pub(crate) fn start(
     replica: Replica<PathBuf>,
     wal: Box<dyn Wal>,
     state: State,

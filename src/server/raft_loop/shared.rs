@@ -38,7 +38,7 @@ const UNATTENDED_TICKS: u64 = 200;
 const CONFIRM_CUT_OFF: Duration = Duration::from_millis(500);
 
 /// State shared by the threads of a member.
-pub struct NodeShared {
+pub(crate) struct NodeShared {
     /// ID of this member.
     pub id: u64,
     /// Boot ID of this member.
@@ -95,7 +95,7 @@ struct Readiness {
 }
 
 /// Metrics and progress counters of the worker threads.
-pub struct NodeMetrics {
+pub(crate) struct NodeMetrics {
     /// `wal.engine`
     pub wal_engine: &'static str,
     /// Metrics of the log thread.
@@ -127,7 +127,7 @@ pub(crate) struct Published {
 }
 
 /// Arguments of [`NodeShared::new`].
-pub struct SharedParts {
+pub(crate) struct SharedParts {
     /// ID of this member.
     pub id: u64,
     /// Boot ID of this member.
@@ -155,7 +155,7 @@ pub struct SharedParts {
 
 impl NodeShared {
     /// Creates the shared state.
-    pub fn new(parts: SharedParts) -> NodeShared {
+    pub(crate) fn new(parts: SharedParts) -> NodeShared {
         let leadership = (parts.view.term, parts.view.leader.unwrap_or(0));
         let published = Published {
             view: parts.view,
@@ -213,7 +213,7 @@ impl NodeShared {
     }
 
     /// Queues an event for the replica. The event is dropped if the task has stopped, because the process is then exiting.
-    pub fn send(&self, event: Event) {
+    pub(crate) fn send(&self, event: Event) {
         let _ = self.events.send(event);
     }
 
@@ -243,7 +243,7 @@ impl NodeShared {
     }
 
     /// Reports a fatal error. The member stops serving and the process exits with this error.
-    pub fn fail(&self, Fatal { reason, verdict }: Fatal) {
+    pub(crate) fn fail(&self, Fatal { reason, verdict }: Fatal) {
         let id = AdvisedId(self.id);
         let reason = match verdict {
             Verdict::Startable => reason,
@@ -281,7 +281,7 @@ impl NodeShared {
     }
 
     /// Fails all requests that wait for a quorum. Used only after a quorum loss during shutdown.
-    pub fn give_up(&self) {
+    pub(crate) fn give_up(&self) {
         self.life.give_up();
         self.reads.close();
         self.send(Event::GiveUp);
@@ -322,12 +322,12 @@ impl NodeShared {
     }
 
     /// Returns the consensus status as of the last tick.
-    pub fn view(&self) -> View {
+    pub(crate) fn view(&self) -> View {
         self.published.read().view.clone()
     }
 
     /// Returns the replication progress as of the last tick. Empty except on the leader.
-    pub fn peers(&self) -> Vec<PeerProgress> {
+    pub(crate) fn peers(&self) -> Vec<PeerProgress> {
         self.published.read().peers.clone()
     }
 
@@ -355,13 +355,13 @@ impl NodeShared {
     }
 
     /// Returns the current leader, if known.
-    pub fn leader(&self) -> Option<u64> {
+    pub(crate) fn leader(&self) -> Option<u64> {
         let (_, leader) = *self.leadership.borrow();
         (leader != 0).then_some(leader)
     }
 
     /// Returns the current term.
-    pub fn term(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         self.leadership.borrow().0
     }
 }
@@ -370,7 +370,7 @@ impl NodeShared {
 
 impl NodeShared {
     /// Index of the last applied entry.
-    pub fn applied_index(&self) -> u64 {
+    pub(crate) fn applied_index(&self) -> u64 {
         self.reader.applied_index()
     }
 

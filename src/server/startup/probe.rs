@@ -92,7 +92,7 @@ pub(crate) struct EtcdLog {
 
 /// The member of a cluster that responded at a peer URL.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub(crate) struct Remote {
+pub struct Remote {
     #[serde(skip)]
     pub cluster_id: u64,
     #[serde(default)]

@@ -11,7 +11,7 @@ const BOUNDS_US: [u64; 16] = [
 
 /// A histogram of durations from 50 µs to 10 s.
 #[derive(Debug, Default)]
-pub struct Histogram {
+pub(crate) struct Histogram {
     buckets: [AtomicU64; BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
 }
@@ -40,14 +40,14 @@ impl HistogramView {
     }
 
     /// Writes the histogram as one metric.
-    pub fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
+    pub(crate) fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
         encoder.encode_histogram::<NoLabelSet>(self.sum_seconds, self.count, &self.buckets, None)
     }
 }
 
 impl Histogram {
     /// Records one duration.
-    pub fn observe(&self, took: Duration) {
+    pub(crate) fn observe(&self, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US.partition_point(|&bound| bound < us);
         if let Some(counter) = self.buckets.get(bucket) {
@@ -57,7 +57,7 @@ impl Histogram {
     }
 
     /// Returns the current counts.
-    pub fn view(&self) -> HistogramView {
+    pub(crate) fn view(&self) -> HistogramView {
         let bounds = BOUNDS_US.iter().map(|&us| us as f64 / 1e6).chain([f64::INFINITY]);
         let counts = self.buckets.iter().map(|counter| counter.load(Ordering::Relaxed));
         let buckets: Vec<(f64, u64)> = bounds.zip(counts).collect();

@@ -78,7 +78,7 @@ struct Inner {
 
 impl LogHandle {
     /// Returns the text of the active filter.
-    pub fn filter(&self) -> String {
+    pub(crate) fn filter(&self) -> String {
         self.inner.filter_text.lock().clone()
     }
 

@@ -76,7 +76,7 @@ pub enum CertError {
 
 /// The contents of the files.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Contents {
+pub(crate) struct Contents {
     cert: Vec<u8>,
     key: Vec<u8>,
     ca: Option<Vec<u8>>,
@@ -84,7 +84,7 @@ pub struct Contents {
 }
 
 /// A loaded server certificate.
-pub struct Usable {
+pub(crate) struct Usable {
     /// TLS configuration. It has its own ticket keys, so that sessions cannot be resumed after a reload.
     pub config: Arc<ServerConfig>,
     /// Expiry time as a Unix timestamp.
@@ -105,7 +105,7 @@ impl CertFiles {
     ///
     /// # Errors
     /// Fails if a file cannot be read.
-    pub fn read(&self) -> Result<Contents, CertError> {
+    pub(crate) fn read(&self) -> Result<Contents, CertError> {
         let read = |path: &Path| {
             std::fs::read(path).map_err(|error| CertError::Read {
                 path: path.to_owned(),
@@ -124,7 +124,7 @@ impl CertFiles {
     ///
     /// # Errors
     /// Fails if a file is invalid, or if the certificate and the key do not match.
-    pub fn load(&self, contents: &Contents) -> Result<Usable, CertError> {
+    pub(crate) fn load(&self, contents: &Contents) -> Result<Usable, CertError> {
         let (own, ends) = self.own(contents)?;
         let verifier = self.verifier(contents)?.map(Arc::new);
         let versions: &[_] = match (self.policy.require_tls13, self.policy.require_tls12) {

@@ -133,7 +133,7 @@ impl PeerKeys {
     ///
     /// # Errors
     /// Fails if a file is unreadable or invalid.
-    pub fn load(files: PeerFiles) -> Result<Arc<PeerKeys>, PeerKeyError> {
+    pub(crate) fn load(files: PeerFiles) -> Result<Arc<PeerKeys>, PeerKeyError> {
         let contents = files.read()?;
         Ok(Arc::new(PeerKeys {
             keys: RwLock::new(Arc::new(files.keys(&contents)?)),
@@ -160,7 +160,7 @@ impl PeerKeys {
     }
 
     /// Returns the version of the files. Connections established with an older version must be reopened.
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.version.load(Relaxed)
     }
 

@@ -51,7 +51,7 @@ impl PeerSecret {
     ///
     /// # Errors
     /// Fails if the file has no secret, or has a line that is neither a secret nor a comment.
-    pub fn read_all(text: &str) -> Result<Vec<PeerSecret>, SecretError> {
+    pub(crate) fn read_all(text: &str) -> Result<Vec<PeerSecret>, SecretError> {
         let lines = text.lines().map(metcd_client::text::trim).enumerate();
         let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
         let secrets: Vec<PeerSecret> = lines

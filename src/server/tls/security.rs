@@ -29,18 +29,18 @@ pub struct Gauge(Arc<AtomicUsize>);
 
 /// Guard that decrements its [`Gauge`] when dropped.
 #[derive(Debug)]
-pub struct Counted(Gauge);
+pub(crate) struct Counted(Gauge);
 
 impl Gauge {
     /// Returns the current count.
     #[must_use]
-    pub fn get(&self) -> usize {
+    pub(crate) fn get(&self) -> usize {
         self.0.load(Relaxed)
     }
 
     /// Increments the count until the guard is dropped.
     #[must_use]
-    pub fn enter(&self) -> Counted {
+    pub(crate) fn enter(&self) -> Counted {
         self.0.fetch_add(1, Relaxed);
         Counted(self.clone())
     }

@@ -23,7 +23,7 @@ struct NameNotAllowed;
 
 /// Accepts certificates that a CA has signed or that are in the CA file, if they are not revoked and have an allowed name.
 #[derive(Debug)]
-pub struct CaVerifier {
+pub(crate) struct CaVerifier {
     anchors: Anchors,
     hints: Vec<DistinguishedName>,
     revoked: Revoked,
@@ -144,7 +144,7 @@ pub struct ClientCertificate {
 
 impl ClientCertificate {
     /// Returns `None` for an empty or malformed chain.
-    pub fn of(chain: &[CertificateDer<'static>]) -> Option<ClientCertificate> {
+    pub(crate) fn of(chain: &[CertificateDer<'static>]) -> Option<ClientCertificate> {
         let (leaf, intermediates) = chain.split_first()?;
         let parsed = parse(leaf).ok()?;
         Some(ClientCertificate {
@@ -160,7 +160,7 @@ impl ClientCertificate {
     ///
     /// # Errors
     /// The certificate has expired, was revoked or is not trusted anymore.
-    pub fn verify(&self, verifier: &dyn ClientCertVerifier) -> Result<(), Error> {
+    pub(crate) fn verify(&self, verifier: &dyn ClientCertVerifier) -> Result<(), Error> {
         verifier
             .verify_client_cert(&self.leaf, &self.intermediates, UnixTime::now())
             .map(drop)

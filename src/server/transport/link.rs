@@ -118,7 +118,7 @@ impl Link {
 }
 
 /// Addressing information that the streams to a peer share.
-pub(super) struct Destination {
+pub struct Destination {
     pub(super) peer: u64,
     pub(super) addresses: PeerAddresses,
     /// Headers that identify the sender and the receiver.

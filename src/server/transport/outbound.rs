@@ -184,7 +184,7 @@ impl Transport {
     }
 
     /// Returns a counter for each peer that rises while a large batch is arriving there.
-    pub fn transfers(&self) -> std::collections::BTreeMap<u64, u64> {
+    pub(crate) fn transfers(&self) -> std::collections::BTreeMap<u64, u64> {
         let peers = self.0.peers.read();
         peers
             .iter()
@@ -353,7 +353,7 @@ impl Transport {
     }
 
     /// Like [`call`](Self::call), for several renewals. Returns one result for each. Needs feature level 5.
-    pub async fn renew(&self, to: u64, renewals: &[LeaderRequest], deadline: Duration) -> Vec<Result<LeaderReply, LeaderError>> {
+    pub(crate) async fn renew(&self, to: u64, renewals: &[LeaderRequest], deadline: Duration) -> Vec<Result<LeaderReply, LeaderError>> {
         let error = match self.post_call(to, Call::Renewals(renewals), deadline).await {
             Ok(body) => match serde_json::from_slice::<Vec<_>>(&body) {
                 Ok(results) if results.len() == renewals.len() => return results,
@@ -491,7 +491,7 @@ impl Transport {
     }
 
     /// Returns the peer IDs in ascending order.
-    pub fn peers(&self) -> Vec<u64> {
+    pub(crate) fn peers(&self) -> Vec<u64> {
         let mut ids: Vec<u64> = self.0.peers.read().keys().copied().collect();
         ids.sort_unstable();
         ids

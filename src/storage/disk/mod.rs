@@ -82,7 +82,7 @@ pub struct NewFile {
 
 impl NewFile {
     /// Creates the temporary file for `path`.
-    pub fn create(path: &Path) -> io::Result<NewFile> {
+    pub(crate) fn create(path: &Path) -> io::Result<NewFile> {
         let options = OpenOptions::new().write(true).create(true).truncate(true).clone();
         NewFile::create_as(path, temporary_name(path), &options)
     }

@@ -37,7 +37,7 @@ impl Scratch {
     ///
     /// # Errors
     /// Fails if the directory cannot be created or written.
-    pub fn create(dir: &Path) -> Result<Arc<Scratch>, StoreError> {
+    pub(crate) fn create(dir: &Path) -> Result<Arc<Scratch>, StoreError> {
         Scratch::for_size(dir, 0)
     }
 

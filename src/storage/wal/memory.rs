@@ -156,13 +156,13 @@ impl MemoryWal {
 
     /// Index of the last entry, durable or not.
     #[must_use]
-    pub fn last_index(&self) -> u64 {
+    pub(crate) fn last_index(&self) -> u64 {
         self.0.meta().last_index
     }
 
     /// The hard state that was appended last, durable or not.
     #[must_use]
-    pub fn hard_state(&self) -> &HardState {
+    pub(crate) fn hard_state(&self) -> &HardState {
         &self.0.meta().hard_state
     }
 

@@ -60,7 +60,7 @@ impl Succession {
 
 impl NewMember {
     /// Returns whether `record` has the name or the peer URL of this member. A record without a data directory has nothing to lose.
-    pub fn succeeds(&self, record: &MemberRecord) -> bool {
+    pub(crate) fn succeeds(&self, record: &MemberRecord) -> bool {
         let has_name = self.name.as_ref().is_some_and(|name| !name.is_empty() && *name == record.name);
         record.incarnation != 0 && (has_name || record.peer_url.trim_end_matches('/') == self.peer_url.trim_end_matches('/'))
     }

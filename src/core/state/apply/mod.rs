@@ -47,7 +47,7 @@ pub(super) struct Gathered {
 }
 
 /// The changes of one call of `apply`, not yet written.
-pub(super) struct Batch<'a> {
+pub struct Batch<'a> {
     store: &'a dyn KvStore,
     counts: &'a Counts,
     pub(super) core: &'a mut Core,

@@ -245,7 +245,7 @@ pub enum BuiltIn {
 
 impl BuiltIn {
     /// All built-in roles.
-    pub const ALL: [BuiltIn; 4] = [BuiltIn::Root, BuiltIn::Monitor, BuiltIn::Backup, BuiltIn::Join];
+    pub(crate) const ALL: [BuiltIn; 4] = [BuiltIn::Root, BuiltIn::Monitor, BuiltIn::Backup, BuiltIn::Join];
 
     /// Returns the role name.
     pub fn name(self) -> &'static str {

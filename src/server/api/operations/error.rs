@@ -65,7 +65,7 @@ pub enum RequestError {
 
 /// The outcome of a failed write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The write will never be applied. A retry is safe.
     NotApplied,
     /// The write may have been applied, or may be applied later.
@@ -103,7 +103,7 @@ impl RequestError {
     }
 
     /// Returns whether the failed write can still be applied.
-    pub fn outcome(&self) -> Outcome {
+    pub(crate) fn outcome(&self) -> Outcome {
         match self {
             RequestError::State(CommandError::AlreadyApplied | CommandError::Void) => Outcome::Unknown,
             RequestError::State(_)

@@ -98,7 +98,7 @@ impl EtcdFile {
     }
 }
 
-pub(super) fn open(path: &Path) -> Result<File, EtcdFileError> {
+pub fn open(path: &Path) -> Result<File, EtcdFileError> {
     File::open(path).map_err(|source| EtcdFileError::Open {
         path: path.to_owned(),
         source,

@@ -58,7 +58,7 @@ impl Survey {
     ///
     /// # Errors
     /// See [`EtcdFileError`].
-    pub fn of(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Survey, EtcdFileError> {
+    pub(crate) fn of(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Survey, EtcdFileError> {
         Survey::with_directory(data_dir, wal_dir).map(|(survey, _)| survey)
     }
 

@@ -125,7 +125,7 @@ impl Database {
     }
 
     /// Returns the size of the used pages.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.meta.pages.saturating_mul(self.meta.page_bytes)
     }
 
@@ -303,7 +303,7 @@ impl Cursor {
     ///
     /// # Errors
     /// The source is unreadable or corrupted.
-    pub fn skip_while(&mut self, is_before: impl Fn(&[u8]) -> bool) -> Result<Option<Bytes>, EtcdFileError> {
+    pub(crate) fn skip_while(&mut self, is_before: impl Fn(&[u8]) -> bool) -> Result<Option<Bytes>, EtcdFileError> {
         while let Some(node) = self.path.last_mut() {
             while node.next < node.count && is_before(&node.key(node.next)?) {
                 node.next += 1;

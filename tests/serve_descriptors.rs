@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::{Router, routing::get};
-use metcd_server::listener::{OpenFiles, ServeLimits, ServeStats, serve_with};
+use metcd_server::listener::{OpenFiles, ServeLimits, ServeStats, serve};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -60,7 +60,7 @@ async fn out_of_descriptors() {
     limit_descriptors(open_descriptors() + 10);
     let stats = Arc::new(ServeStats::default());
     let router = Router::new().route("/", get(|| async { "hello" }));
-    tokio::spawn(serve_with(
+    tokio::spawn(serve(
         listener,
         None,
         router,
@@ -116,7 +116,7 @@ async fn few_descriptors() {
         ..ServeLimits::default()
     };
     let router = Router::new().route("/", get(|| async { "hello" }));
-    tokio::spawn(serve_with(listener, None, router, limits, stats.clone(), std::future::pending()));
+    tokio::spawn(serve(listener, None, router, limits, stats.clone(), std::future::pending()));
     // Each connection uses two descriptors of this process.
     let (mut served, mut rejected) = (Vec::new(), 0);
     for _ in 0..20 {

@@ -35,7 +35,7 @@ mod directory;
 mod envelope;
 mod environment;
 mod full;
-pub mod fuzzing;
+pub(crate) mod fuzzing;
 mod history;
 mod http_client;
 mod listing;

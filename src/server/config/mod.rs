@@ -16,7 +16,7 @@ mod check;
 mod environment;
 mod error;
 mod filter;
-pub mod fuzzing;
+pub(crate) mod fuzzing;
 pub mod generated;
 mod home;
 mod keys;

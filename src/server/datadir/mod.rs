@@ -294,7 +294,7 @@ impl DataDir {
     }
 
     /// Returns the directory of the snapshots.
-    pub(crate) fn snapshot_dir(&self) -> PathBuf {
+    pub fn snapshot_dir(&self) -> PathBuf {
         names::locate(&self.path, SNAPSHOTS_NAME)
     }
 
@@ -314,7 +314,7 @@ impl DataDir {
     }
 
     /// Returns true until the member has bootstrapped or joined a cluster.
-    pub(crate) fn is_new(&self) -> bool {
+    pub fn is_new(&self) -> bool {
         self.identity.cluster_id.is_none()
     }
 

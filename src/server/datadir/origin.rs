@@ -84,7 +84,7 @@ impl Claim {
     }
 
     /// Writes the file durably.
-    pub(crate) fn write(&self, data_dir: &Path) -> Result<(), DataDirError> {
+    pub fn write(&self, data_dir: &Path) -> Result<(), DataDirError> {
         write_toml(&data_dir.join(CLAIM_NAME), self)
     }
 

@@ -16,7 +16,7 @@ pub(super) const DISCARDED_NAME: &str = "discarded";
 
 /// The content of `first-start.toml`. The file is deleted when the directory is bound to its cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Unbound {
+pub struct Unbound {
     /// Set by a restore or a recovery.
     pub restored: Option<RestoredState>,
     /// The votes of this member on the identity of a new cluster.
@@ -25,7 +25,7 @@ pub(crate) struct Unbound {
 
 /// The first state of a cluster that has not started yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RestoredState {
+pub struct RestoredState {
     /// Equal on all members that were restored from one backup with one member list.
     #[serde(with = "hex_always")]
     pub fingerprint: u64,
@@ -40,7 +40,7 @@ pub(crate) struct RestoredState {
 
 /// The durable state of one member in the agreement on a new cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(crate) struct Votes {
+pub struct Votes {
     /// The votes apply only to members with this fingerprint.
     #[serde(with = "hex_always")]
     pub fingerprint: u64,
@@ -52,7 +52,7 @@ pub(crate) struct Votes {
 
 /// Orders proposals. Each member has its own ballots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(crate) struct Ballot {
+pub struct Ballot {
     /// Increases with each attempt.
     pub round: u32,
     /// The proposing member.
@@ -61,7 +61,7 @@ pub(crate) struct Ballot {
 
 /// The proposed identity of a new cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(crate) struct Proposal {
+pub struct Proposal {
     pub ballot: Ballot,
     /// A random number.
     #[serde(with = "hex_always")]
@@ -154,7 +154,7 @@ pub(super) fn clear_data(path: &Path) -> io::Result<()> {
 }
 
 /// Deletes the content of a directory durably, if the directory exists.
-pub(crate) fn empty(directory: &Path) -> io::Result<()> {
+pub fn empty(directory: &Path) -> io::Result<()> {
     if !directory.is_dir() {
         return Ok(());
     }

@@ -26,7 +26,7 @@ pub struct ServeStats {
 
 /// Current values of [`ServeStats`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct ServeStatsView {
+pub struct ServeStatsView {
     /// Connections open now.
     pub open: usize,
     /// Connections served since the start.
@@ -49,7 +49,7 @@ pub(crate) struct ServeStatsView {
 
 impl ServeStats {
     /// Returns the current values.
-    pub(crate) fn view(&self) -> ServeStatsView {
+    pub fn view(&self) -> ServeStatsView {
         ServeStatsView {
             open: self.open.load(Relaxed),
             accepted: self.accepted.load(Relaxed),

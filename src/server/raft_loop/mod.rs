@@ -62,7 +62,7 @@ pub(crate) use crate::telemetry::{Histogram, HistogramView};
 pub(crate) use backlog::{AppliedBatch, Dropped, Link, Predecessor};
 pub(crate) use backup_status::{BackupShared, BackupStatus, OwnerId, PeerBackup, PeerReport};
 pub use cluster_check::{CheckReport, CheckState};
-pub use error::Unavailable;
+pub(crate) use error::Unavailable;
 pub(crate) use error::{ProposeError, TimeoutCause};
 pub(crate) use event::{Event, Queued, Reply};
 pub(crate) use lifecycle::Phase;

@@ -27,8 +27,9 @@ pub use conversion::{competing_data, conversion_obstacle, has_log_of_etcd, other
 pub(crate) use conversion::{convert, digest_of_restored, find_data_of_etcd};
 pub(crate) use forced::keep_only_member;
 pub use from_etcd::restore_from_etcd;
+pub(crate) use new_cluster::create;
 pub(crate) use new_cluster::random_cluster_id;
-pub use new_cluster::{Restored, create, prepare_restore, restore};
+pub use new_cluster::{Restored, prepare_restore, restore};
 pub use revert::{RevertOptions, revert};
 pub use start::{RecoveredMember, open};
 pub(crate) use start::{check_formats, open_checked};

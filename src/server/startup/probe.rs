@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request that this member has rejected. Until a probe confirms it, it only names a URL to probe.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Contact {
+pub struct Contact {
     /// The URL that the sender advertises. In another namespace, it can lead to another server.
     pub peer_url: String,
     /// The cluster of the sender.
@@ -26,7 +26,7 @@ pub(crate) struct Contact {
 
 /// The result of a probe.
 #[derive(Debug, Clone, Default)]
-pub(crate) enum Response {
+pub enum Response {
     /// The first probe is in flight.
     #[default]
     Pending,
@@ -43,7 +43,7 @@ pub(crate) enum Response {
 
 /// The response of a member that belongs to no cluster yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Report {
+pub struct Report {
     pub id: Option<u64>,
     /// Identifies the data directory. It has no default, so that 0.3.0 is a foreign server, which prevents a creation.
     pub incarnation: u64,
@@ -64,7 +64,7 @@ pub(crate) struct Report {
 
 /// The log in a directory of etcd. A position is a term and an index.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct EtcdLog {
+pub struct EtcdLog {
     pub cluster_id: u64,
     pub member_id: u64,
     pub last: (u64, u64),
@@ -112,7 +112,7 @@ pub struct Remote {
 }
 
 /// Returns whether the responses show that a cluster accepts writes.
-pub(crate) fn can_write<'a>(cluster_id: u64, mut responses: impl Iterator<Item = &'a Remote>) -> bool {
+pub fn can_write<'a>(cluster_id: u64, mut responses: impl Iterator<Item = &'a Remote>) -> bool {
     responses.any(|remote| remote.cluster_id == cluster_id && remote.report.state == CheckState::Serving && remote.is_led)
 }
 

@@ -96,7 +96,7 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if a name is invalid.
-    pub(crate) fn sign_peer(&self, names: &[String], days: u16) -> Result<Issued, IssueError> {
+    pub fn sign_peer(&self, names: &[String], days: u16) -> Result<Issued, IssueError> {
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.sign(first(names), names, usages, days)
     }

@@ -28,7 +28,7 @@ use metcd_client::verify_signatures;
 pub(crate) use policy::Policy;
 pub use policy::cipher_suites;
 
-pub use connect::{Connection, Connector, Socket, secure};
+pub use connect::{Connector, Socket, secure};
 pub use describe::{Description, describe, describe_pem};
 pub(crate) use describe::{describe_ca_pem, describe_server_pem, rejection_of_chain, unsupported_in_ca_file, without_usage_in_ca_file};
 pub use files::CertFiles;

@@ -133,7 +133,7 @@ impl PeerKeys {
     ///
     /// # Errors
     /// Fails if a file is unreadable or invalid.
-    pub(crate) fn load(files: PeerFiles) -> Result<Arc<PeerKeys>, PeerKeyError> {
+    pub fn load(files: PeerFiles) -> Result<Arc<PeerKeys>, PeerKeyError> {
         let contents = files.read()?;
         Ok(Arc::new(PeerKeys {
             keys: RwLock::new(Arc::new(files.keys(&contents)?)),

@@ -25,7 +25,7 @@ mod checksum;
 mod duplex;
 mod error;
 mod first_start;
-pub mod fuzzing;
+pub(crate) mod fuzzing;
 mod http;
 mod inbound;
 mod link;

@@ -33,18 +33,10 @@ impl std::fmt::Debug for Scratch {
 struct Removed(PathBuf);
 
 impl Scratch {
-    /// Creates an empty store in `dir`, deleting any previous contents.
+    /// Creates an empty store in `dir`, deleting any previous contents. It has the best engine of this build for about `bytes` of records.
     ///
     /// # Errors
     /// Fails if the directory cannot be created or written.
-    pub(crate) fn create(dir: &Path) -> Result<Arc<Scratch>, StoreError> {
-        Scratch::for_size(dir, 0)
-    }
-
-    /// Like [`create`](Self::create), with the best engine of this build for about `bytes` of records.
-    ///
-    /// # Errors
-    /// As for that function.
     pub fn for_size(dir: &Path, bytes: u64) -> Result<Arc<Scratch>, StoreError> {
         remove_tree(dir)?;
         let dir = Removed(dir.to_owned());

@@ -154,18 +154,6 @@ impl MemoryWal {
         synced
     }
 
-    /// Index of the last entry, durable or not.
-    #[must_use]
-    pub(crate) fn last_index(&self) -> u64 {
-        self.0.meta().last_index
-    }
-
-    /// The hard state that was appended last, durable or not.
-    #[must_use]
-    pub(crate) fn hard_state(&self) -> &HardState {
-        &self.0.meta().hard_state
-    }
-
     /// Returns the underlying disk.
     #[must_use]
     pub fn disk(&self) -> &Disk {

@@ -17,7 +17,7 @@ pub mod client;
 mod cluster;
 mod election;
 mod error;
-pub mod fuzzing;
+pub(crate) mod fuzzing;
 mod grpc;
 mod gzip;
 mod handlers;

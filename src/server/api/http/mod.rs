@@ -10,10 +10,10 @@
 //! - `outcome` is never `not_applied` for a proposed command that can still be applied.
 
 pub(crate) mod accept;
-pub mod advice;
+pub(crate) mod advice;
 pub(crate) mod auth;
 mod authenticate;
-pub mod backup;
+pub(crate) mod backup;
 pub(crate) mod body;
 pub(crate) mod changes;
 mod conditions;
@@ -23,13 +23,13 @@ pub(crate) mod election;
 pub(crate) mod error;
 pub(crate) mod extract;
 mod folders;
-pub mod fuzzing;
+pub(crate) mod fuzzing;
 mod json;
 pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod list;
 pub(crate) mod lock;
-pub mod member;
+pub(crate) mod member;
 mod objects;
 pub mod ops;
 mod page;

@@ -55,14 +55,10 @@ impl ScratchBytes {
 
 impl Survey {
     /// Reads a directory. The arguments are those of [`Directory::open`]. Temporary files use `$TMPDIR`.
+    /// Also returns the directory for its members. It has no lock, so its database can change.
     ///
     /// # Errors
     /// See [`EtcdFileError`].
-    pub(crate) fn of(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Survey, EtcdFileError> {
-        Survey::with_directory(data_dir, wal_dir).map(|(survey, _)| survey)
-    }
-
-    /// Also returns the directory for its members. It has no lock, so its database can change.
     pub fn with_directory(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(Survey, Directory), EtcdFileError> {
         let directory = Directory::open_live(data_dir, wal_dir)?;
         let (mut survey, size) = Survey::read(&directory)?;

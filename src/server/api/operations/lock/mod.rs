@@ -21,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-pub use self::acquire::Claim;
+pub(crate) use self::acquire::Claim;
 pub(crate) use self::acquire::Tenure;
 pub(crate) use self::fence::Fence;
 pub(super) use self::reads::QueueReads;

@@ -20,7 +20,7 @@ pub(crate) use self::write::Layout;
 pub use self::write::Writer;
 
 /// The page size of written files. etcd reads it on all platforms.
-pub(crate) const PAGE_BYTES: usize = 4096;
+pub const PAGE_BYTES: usize = 4096;
 
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;

@@ -150,6 +150,13 @@ async fn write_one(http: &reqwest::Client, (url, query): (&str, &str), key: &str
     }
 }
 
+/// Runs [`check`] on each of the members.
+pub async fn check_each(cluster: &Cluster, ids: &[u64], prefix: &str, record: &Record) {
+    for &id in ids {
+        check(cluster, id, prefix, record).await;
+    }
+}
+
 /// Checks that acknowledged keys exist, `not_applied` keys do not, and each write was applied at most once.
 pub async fn check(cluster: &Cluster, id: u64, prefix: &str, record: &Record) {
     let found = cluster.all(id, prefix).await;

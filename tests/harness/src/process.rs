@@ -65,6 +65,11 @@ pub async fn soon(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     eventually(what, SOON, async || condition().await.then_some(())).await;
 }
 
+/// Returns the output of `future`. Panics with `what` after [`SOON`].
+pub async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(SOON, future).await.expect(what)
+}
+
 /// Polls until the closure returns `Some`. Panics with `what` at the deadline.
 #[track_caller]
 pub fn wait_for<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
@@ -201,6 +206,13 @@ impl Done {
     pub fn text(&self) -> String {
         String::from_utf8(self.stdout.clone()).unwrap()
     }
+
+    /// Asserts the exit code, and that the standard error contains each of the passages.
+    #[track_caller]
+    pub fn reports(&self, code: i32, passages: &[&str]) {
+        assert_eq!(self.code, code, "{}", self.stderr);
+        assert_contains(&self.stderr, passages);
+    }
 }
 
 /// Runs a command with this standard input, and a deadline.
@@ -238,4 +250,20 @@ pub fn succeeds(command: &mut Command) -> Done {
         done.stderr
     );
     done
+}
+
+/// Asserts that `text` contains each of the passages.
+#[track_caller]
+pub fn assert_contains(text: &str, passages: &[&str]) {
+    for passage in passages {
+        assert!(text.contains(passage), "{passage:?} is missing in: {text}");
+    }
+}
+
+/// Asserts that `text` contains none of the passages.
+#[track_caller]
+pub fn assert_lacks(text: &str, passages: &[&str]) {
+    for passage in passages {
+        assert!(!text.contains(passage), "{passage:?} is unexpected in: {text}");
+    }
 }

@@ -102,6 +102,12 @@ impl Setup {
         self
     }
 
+    /// Takes a snapshot after each `entries` entries, and then keeps `kept_entries` in the log.
+    pub fn snapshots(self, entries: u64, kept_entries: u64) -> Setup {
+        self.set(&format!("raft.snapshot_entries={entries}"))
+            .set(&format!("raft.keep_entries={kept_entries}"))
+    }
+
     pub fn engines(mut self, wal: &'static str, store: &'static str) -> Setup {
         (self.wal, self.store) = (wal, store);
         self
@@ -255,6 +261,12 @@ impl Node {
         }
     }
 
+    /// Kills the process and starts a new one, without waiting until it is ready.
+    pub fn restart(&mut self) {
+        self.kill();
+        self.start();
+    }
+
     /// Waits for the process to exit.
     pub async fn ended(&mut self, within: Duration) -> ExitStatus {
         let what = format!("member {} to exit", self.id);
@@ -265,6 +277,18 @@ impl Node {
         status
     }
 
+    /// Sends SIGTERM and waits for the exit.
+    pub async fn shut_down(&mut self) -> ExitStatus {
+        self.terminate();
+        self.ended(SOON).await
+    }
+
+    /// Starts a member that cannot serve, and returns its exit code.
+    pub async fn run_to_exit(&mut self) -> Option<i32> {
+        self.start();
+        self.ended(SOON).await.code()
+    }
+
     /// Runs `metcd recover --force-new-cluster` on the data directory.
     pub fn recover(&self) -> Done {
         let flags = ["recover", "--force-new-cluster", "--data-dir"];
@@ -273,6 +297,11 @@ impl Node {
 
     pub fn add_args(&mut self, args: &[&str]) {
         self.args.extend(args.iter().map(|&arg| arg.to_owned()));
+    }
+
+    /// Adds a setting, such as `raft.tick=50ms`, for subsequent starts.
+    pub fn set(&mut self, setting: &str) {
+        self.add_args(&["--set", setting]);
     }
 
     /// Sets an environment variable. The member does not inherit the test's environment.
@@ -377,8 +406,7 @@ impl Cluster {
 
     /// Shuts a member down gracefully, and asserts its success.
     pub async fn stop(&mut self, id: u64) {
-        self.node(id).terminate();
-        let status = self.node(id).ended(SOON).await;
+        let status = self.node(id).shut_down().await;
         assert!(status.success(), "member {id}: {status}");
     }
 
@@ -386,6 +414,23 @@ impl Cluster {
     pub fn wipe(&mut self, id: u64) {
         self.node(id).kill();
         std::fs::remove_dir_all(&self.node(id).data_dir).unwrap();
+    }
+
+    /// Starts members, without waiting until they are ready.
+    pub fn start_each(&mut self, ids: impl IntoIterator<Item = u64>) {
+        ids.into_iter().for_each(|id| self.node(id).start());
+    }
+
+    pub fn kill_each(&mut self, ids: impl IntoIterator<Item = u64>) {
+        ids.into_iter().for_each(|id| self.node(id).kill());
+    }
+
+    pub fn kill_all(&mut self) {
+        self.nodes.iter_mut().for_each(Node::kill);
+    }
+
+    pub fn wipe_each(&mut self, ids: impl IntoIterator<Item = u64>) {
+        ids.into_iter().for_each(|id| self.wipe(id));
     }
 
     /// Waits until the log of a member contains `text`.
@@ -488,6 +533,12 @@ impl Cluster {
         self.nodes.last_mut().unwrap()
     }
 
+    /// Starts a new member with `--join`, and waits until it is ready.
+    pub async fn join(&mut self, id: u64) {
+        self.joiner(Some(id)).start();
+        self.ready(id).await;
+    }
+
     /// Changes a member's peer address for its next start, and updates the member list of all initial members.
     pub fn give_new_address(&mut self, id: u64) {
         let port = free_port();
@@ -576,6 +627,15 @@ impl Cluster {
         self.get_json(id, "/status").await.unwrap_or(Value::Null)
     }
 
+    /// Waits until the cluster has the highest feature level that member `id` supports.
+    pub async fn reaches_own_level(&self, id: u64) {
+        eventually("the feature level of this build", SOON, async || {
+            let status = self.status(id).await;
+            (status["feature_level"].as_u64()? == status["own_feature_level"].as_u64()?).then_some(())
+        })
+        .await;
+    }
+
     /// Waits until the members agree on a leader among them.
     pub async fn leader_of(&self, ids: &[u64]) -> u64 {
         let deadline = Instant::now() + SOON;
@@ -610,13 +670,13 @@ impl Cluster {
     }
 
     pub async fn put(&self, id: u64, key: &str, value: &str) -> reqwest::Result<StatusCode> {
-        let response = self
-            .http
-            .put(format!("{}/{key}", self.url(id)))
-            .body(value.to_owned())
-            .send()
-            .await?;
-        Ok(response.status())
+        Ok(self.send_put(id, key, value).await?.status())
+    }
+
+    /// Like [`put`](Self::put), and returns the whole response.
+    pub async fn send_put(&self, id: u64, key: &str, value: &str) -> reqwest::Result<reqwest::Response> {
+        let url = format!("{}/{key}", self.url(id));
+        self.http.put(url).body(value.to_owned()).send().await
     }
 
     pub async fn get(&self, id: u64, key: &str) -> (u16, String) {
@@ -640,6 +700,14 @@ impl Cluster {
 
     pub async fn post(&self, id: u64, path: &str, body: Value) -> (u16, Value) {
         self.call(reqwest::Method::POST, id, path, Some(body)).await
+    }
+
+    pub async fn patch(&self, id: u64, path: &str, body: Value) -> (u16, Value) {
+        self.call(reqwest::Method::PATCH, id, path, Some(body)).await
+    }
+
+    pub async fn delete(&self, id: u64, path: &str) -> (u16, Value) {
+        self.call(reqwest::Method::DELETE, id, path, None).await
     }
 
     /// Repeats a put until it succeeds.

@@ -243,22 +243,21 @@ fn open_at(ops: &[Op], done: &[u64], limit: Micros) -> Vec<Op> {
 mod tests {
     use super::*;
 
-    fn put(to: u64) -> Action {
+    fn write(expect: Expect, to: u64, happened: Option<bool>) -> Action {
         Action::Write {
-            expect: Expect::Anything,
+            expect,
             to: Some(to),
-            happened: Some(true),
+            happened,
             existed: None,
         }
     }
 
+    fn put(to: u64) -> Action {
+        write(Expect::Anything, to, Some(true))
+    }
+
     fn unknown(to: u64) -> Action {
-        Action::Write {
-            expect: Expect::Anything,
-            to: Some(to),
-            happened: None,
-            existed: None,
-        }
+        write(Expect::Anything, to, None)
     }
 
     fn check(ops: &[(Micros, Micros, Action)]) -> bool {
@@ -312,12 +311,7 @@ mod tests {
     /// A successful condition can reveal a write with an unknown outcome.
     #[test]
     fn unread_writes_still_affect_conditions() {
-        let replace = |expect| Action::Write {
-            expect,
-            to: Some(9),
-            happened: Some(true),
-            existed: None,
-        };
+        let replace = |expect| write(expect, 9, Some(true));
         let never = [(0, Micros::MAX, unknown(1)), (1, Micros::MAX, unknown(2))];
         assert!(check(&[never[0], never[1], (5, 6, replace(Expect::Present))]));
         assert!(check(&[never[0], never[1], (5, 6, replace(Expect::Absent))]));
@@ -372,12 +366,7 @@ mod tests {
 
     #[test]
     fn a_condition_that_failed_must_have_been_false() {
-        let failed = |expect| Action::Write {
-            expect,
-            to: Some(9),
-            happened: Some(false),
-            existed: None,
-        };
+        let failed = |expect| write(expect, 9, Some(false));
         assert!(check(&[(0, 1, put(1)), (2, 3, failed(Expect::Absent))]));
         assert!(!check(&[(0, 1, put(1)), (2, 3, failed(Expect::Is(1)))]));
     }

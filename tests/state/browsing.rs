@@ -12,7 +12,7 @@ use metcd_core::state::reader::RangeQuery;
 use proptest::prelude::*;
 
 use crate::observed::ObservedStore;
-use crate::support::{Node, command, delete, delete_prefix, entry, payload, put};
+use crate::support::{Node, command, delete, delete_prefix, entry, history_query, payload, put};
 
 fn level(prefix: &[u8], limit: usize, descending: bool) -> FolderQuery {
     FolderQuery {
@@ -111,13 +111,7 @@ fn folder_contents_are_not_scanned() {
 }
 
 fn changes(node: &Node, span: KeySpan, limit: usize) -> Vec<(u64, Vec<String>)> {
-    let mut query = HistoryQuery {
-        span,
-        before: None,
-        limit,
-        want_prev: true,
-        max_bytes: 1 << 20,
-    };
+    let mut query = history_query(span, limit, 1 << 20);
     let mut all = Vec::new();
     loop {
         let page = node.reader().history(&query).unwrap();

@@ -1,13 +1,13 @@
 //! Compressed values have the results, hashes and sizes of their original bytes. `backends` checks this with random commands.
 
 use futures_util::FutureExt as _;
-use metcd_core::state::command::{Body, KeySpan, Put, Txn, TxnGet, TxnOp, TxnOpBody};
+use metcd_core::state::command::{Body, KeySpan, Put, TxnOpBody};
 use metcd_core::state::compression::compress;
 use metcd_core::state::history::HistoryQuery;
 use metcd_core::state::outcome::{CommandResult, Success, TxnResponse};
 use metcd_core::state::{StateError, StateExport, facts, level};
 
-use crate::support::{Node, command, delete, drain, entry, everything, payload, put};
+use crate::support::{Node, command, delete, drain, entry, everything, get_span, payload, put, txn_with};
 
 const MIB: usize = 1 << 20;
 
@@ -58,14 +58,8 @@ fn batches_are_limited_by_the_original_size() {
 fn results_of_a_batch_share_one_decompressed_value() {
     let mut node = Node::new();
     node.run(compressed(b"a", &vec![7; MIB]));
-    let get = TxnOpBody::Get(TxnGet {
-        span: KeySpan::single(b"a"),
-        ..TxnGet::default()
-    });
-    let txn = Txn {
-        then: vec![TxnOp { body: Some(get) }],
-        ..Txn::default()
-    };
+    let get = TxnOpBody::Get(get_span(KeySpan::single(b"a")));
+    let txn = txn_with([get]);
     let results = node.apply(&payload(2, 1, 0, (1..=3).map(|seq| command(seq, Body::Txn(txn.clone()))).collect()));
     let address = |result: &CommandResult| {
         let Ok(Success::Txn(txn)) = &result.result else {

@@ -3,16 +3,12 @@
 
 use std::sync::Arc;
 
-use metcd_core::state::auth::command::{
-    AuthChange, AuthCommand, CallerId, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,
-};
-use metcd_core::state::auth::hash_of;
+use metcd_core::state::auth::command::{AuthChange, CallerId, Permission, PermissionType, PutUser, RoleNames};
 use metcd_core::state::command::{
-    Body, Command, Compact, Compare, CompareTarget, DeleteRange, EntryPayload, Evict, FEATURE_LEVEL, KeySpan, LeaseExpire, LeaseGrant,
-    LeaseRevoke, Put, RevisionJump, Txn, TxnGet, TxnOp, TxnOpBody,
+    Body, Command, Compact, Compare, CompareTarget, DeleteRange, EntryPayload, FEATURE_LEVEL, KeySpan, LeaseExpire, LeaseGrant,
+    LeaseRevoke, Put, RevisionJump, Txn, TxnGet, TxnOpBody,
 };
 use metcd_core::state::folders::FolderQuery;
-use metcd_core::state::history::HistoryQuery;
 use metcd_core::state::reader::RangeQuery;
 use metcd_core::state::watch::{WatchFilter, Watcher};
 use metcd_core::state::{State, work};
@@ -20,7 +16,10 @@ use metcd_server::api::changes_each_key_once;
 
 use self::Size::{Keys, Leases, Operations, Permissions, Roles, Users, Versions, Watches};
 use crate::observed::ObservedStore;
-use crate::support::{CLUSTER, Node, TERM, command, delete, delete_prefix, drain, idempotency, member_of, payload, put};
+use crate::support::{
+    CLUSTER, Node, TERM, auth, caller_id, command, create_token, delete, delete_prefix, drain, evict_up_to, history_query, idempotency,
+    key_range, member_of, named, payload, put, put_with_lease, role_with, txn_op_of,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Size {
@@ -39,16 +38,8 @@ enum Size {
 
 const ALL: &[Size] = &[Keys, Versions, Watches, Leases, Users, Roles, Permissions, Operations];
 
-const ROOT: CallerId = CallerId {
-    user: 1,
-    token: 1,
-    is_local: false,
-};
-const APP: CallerId = CallerId {
-    user: 2,
-    token: 2,
-    is_local: false,
-};
+const ROOT: CallerId = caller_id(1, 1);
+const APP: CallerId = caller_id(2, 2);
 /// The lease of the keys `held/`.
 const LARGE_LEASE: u64 = 1;
 
@@ -78,13 +69,7 @@ const JOBS: &[Job] = &[
         assert!(!c.node.reader().folders(&query).unwrap().folders.is_empty());
     }),
     ("page of the history of a key", &[], |c| {
-        let query = HistoryQuery {
-            span: KeySpan::single(b"hot"),
-            before: None,
-            limit: 10,
-            want_prev: true,
-            max_bytes: usize::MAX,
-        };
+        let query = history_query(KeySpan::single(b"hot"), 10, usize::MAX);
         assert_eq!(c.node.reader().history(&query).unwrap().changes.len(), 10);
     }),
     ("hash", &[], |c| assert!(c.node.reader().hash(None).is_ok())),
@@ -180,7 +165,7 @@ const JOBS: &[Job] = &[
     }),
     ("eviction of idempotency records", &[Users], |c| {
         let (up_to_stamp, term) = (u64::MAX, TERM);
-        c.run(ROOT, Body::Evict(Evict { up_to_stamp, term }));
+        c.run(ROOT, Body::Evict(evict_up_to(up_to_stamp, term)));
     }),
     ("compaction", &[], |c| {
         let revision = c.node.reader().revision();
@@ -379,14 +364,11 @@ impl Cluster {
 }
 
 fn range(start: &str, end: &str) -> KeySpan {
-    KeySpan {
-        start: start.to_owned().into(),
-        end: Some(end.to_owned().into()),
-    }
+    key_range(start.to_owned(), end.to_owned())
 }
 
 fn leased(key: &[u8], lease: u64) -> Put {
-    Put { lease, ..put(key, b"v") }
+    put_with_lease(key, b"v", lease)
 }
 
 fn grant(id: u64) -> Body {
@@ -395,7 +377,7 @@ fn grant(id: u64) -> Body {
 
 fn txn(operations: impl IntoIterator<Item = TxnOpBody>) -> Body {
     Body::Txn(Txn {
-        then: operations.into_iter().map(|body| TxnOp { body: Some(body) }).collect(),
+        then: operations.into_iter().map(txn_op_of).collect(),
         max_response_bytes: 16 << 20,
         max_keys: 1_000_000,
         ..Txn::default()
@@ -423,17 +405,6 @@ fn txn_delete(key: &str) -> TxnOpBody {
     })
 }
 
-fn auth(change: AuthChange) -> Body {
-    Body::Auth(AuthCommand { change: Some(change) })
-}
-
-fn named(name: &str) -> DeleteNamed {
-    DeleteNamed {
-        name: name.to_owned(),
-        conditions: None,
-    }
-}
-
 fn put_user(name: &str, roles: impl IntoIterator<Item = String>) -> Body {
     let names = roles.into_iter().collect();
     auth(AuthChange::PutUser(PutUser {
@@ -443,21 +414,12 @@ fn put_user(name: &str, roles: impl IntoIterator<Item = String>) -> Body {
     }))
 }
 
-fn create_token(user: &str) -> Body {
-    auth(AuthChange::CreateToken(CreateToken {
-        user: user.to_owned(),
-        hash: hash_of("secret").to_vec().into(),
-        ..CreateToken::default()
-    }))
-}
-
 fn put_role(name: &str, spans: impl IntoIterator<Item = KeySpan>) -> Body {
     let access = PermissionType::ReadWrite as i32;
-    auth(AuthChange::PutRole(PutRole {
-        name: name.to_owned(),
-        permissions: spans.into_iter().map(|span| Permission { access, span }).collect(),
-        conditions: None,
-    }))
+    auth(AuthChange::PutRole(role_with(
+        name,
+        spans.into_iter().map(|span| Permission { access, span }).collect(),
+    )))
 }
 
 fn shared_role(permissions: usize) -> Body {

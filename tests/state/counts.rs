@@ -5,13 +5,15 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use metcd_core::kv_store::{KvStore, Order, Table, WriteBatch};
-use metcd_core::state::command::{Body, Compact, DeleteRange, KeySpan, SortBy, Txn, TxnOp, TxnOpBody};
+use metcd_core::state::command::{Body, Compact, KeySpan, SortBy, Txn, TxnOpBody};
 use metcd_core::state::outcome::CommandError;
 use metcd_core::state::reader::RangeQuery;
 use metcd_core::state::{Record, State};
 
 use crate::observed::{ObservedStore, Reads};
-use crate::support::{Node, all_keys, command, delete, delete_prefix, payload, put, refusal};
+use crate::support::{
+    Node, all_keys, command, count_of, delete, delete_at_most, delete_prefix, delete_span, payload, put, refusal, txn_op_of,
+};
 
 /// More keys than one store scan covers.
 const KEYS: usize = 5000;
@@ -67,18 +69,12 @@ fn rows(reads: &BTreeMap<Table, Reads>) -> usize {
 #[test]
 fn count_reads_only_the_range_edges_and_no_values() {
     let (node, store) = filled();
-    let query = RangeQuery {
-        count_only: true,
-        ..of_the_span()
-    };
+    let query = count_of(of_the_span());
     let (page, reads) = store.reads_of(|| node.reader().range(&query).unwrap());
     assert_eq!((page.count, page.kvs.len()), (KEYS as u64, 0));
     assert_eq!(reads.keys().collect::<Vec<_>>(), [&Table::Index]);
     assert!(rows(&reads) <= EDGES, "{reads:?}");
-    let everything = RangeQuery {
-        count_only: true,
-        ..all_keys()
-    };
+    let everything = count_of(all_keys());
     let (page, reads) = store.reads_of(|| node.reader().range(&everything).unwrap());
     assert_eq!((page.count, reads.len()), (KEYS as u64 + 2, 0));
 }
@@ -203,11 +199,7 @@ fn count_skips_long_version_runs() {
 #[test]
 fn oversized_range_delete_is_rejected_without_reading_values() {
     let (mut node, store) = filled();
-    let delete = DeleteRange {
-        span: KeySpan::prefix(b"k/"),
-        max_keys: 100,
-        ..DeleteRange::default()
-    };
+    let delete = delete_at_most(KeySpan::prefix(b"k/"), 100);
     let (outcome, reads) = store.reads_of(|| node.run(Body::DeleteRange(delete)));
     let too_large = CommandError::RangeTooLarge {
         keys: KEYS as u64,
@@ -250,14 +242,11 @@ fn garbage_collection_does_not_read_adjacent_keys() {
 
 /// Runs a transaction that puts or deletes each key, and compacts it. Before that, `retained_step` collects while it is the last revision.
 fn change_and_compact(node: &mut Node, changes: impl Iterator<Item = (Vec<u8>, bool)>, retained_step: Option<usize>) {
-    let operation = |(key, is_put): (Vec<u8>, bool)| TxnOp {
-        body: Some(match is_put {
+    let operation = |(key, is_put): (Vec<u8>, bool)| {
+        txn_op_of(match is_put {
             true => TxnOpBody::Put(put(&key, b"v")),
-            false => TxnOpBody::Delete(DeleteRange {
-                span: KeySpan::prefix(&key),
-                ..DeleteRange::default()
-            }),
-        }),
+            false => TxnOpBody::Delete(delete_span(KeySpan::prefix(&key))),
+        })
     };
     let txn = Txn {
         then: changes.map(operation).collect(),
@@ -364,10 +353,7 @@ fn kept() -> (Node, Arc<ObservedStore>) {
 }
 
 fn count(state: &State) -> u64 {
-    let query = RangeQuery {
-        count_only: true,
-        ..of_the_span()
-    };
+    let query = count_of(of_the_span());
     state.reader().range(&query).unwrap().count
 }
 

@@ -7,9 +7,7 @@ mod pages;
 use std::sync::Arc;
 
 use metcd_core::kv_store::{KvStore as _, MemoryStore, Table, WriteBatch};
-use metcd_core::state::command::{
-    Body, Compact, DeleteRange, FEATURE_LEVEL, KeySpan, LeaseGrant, LeaseRevoke, Put, RevisionJump, Txn, TxnOp, TxnOpBody,
-};
+use metcd_core::state::command::{Body, Compact, FEATURE_LEVEL, KeySpan, LeaseGrant, LeaseRevoke, RevisionJump, TxnOpBody};
 use metcd_core::state::{HistoryEntry, Record, State, StateExport};
 use metcd_storage::snapshot::RecordSource;
 use metcd_storage::snapshot::etcd::{EtcdFile, EtcdFileError, Export, Import, Summary};
@@ -73,21 +71,11 @@ fn random_command(random: &mut StdRng, revision: u64) -> Body {
     let lease = random.random_range(1..4);
     let size = [0, 1, 100, 4000, 9000][random.random_range(0..5)];
     let value = vec![random.random::<u8>(); size];
-    let delete = |span| {
-        TxnOpBody::Delete(DeleteRange {
-            span,
-            ..DeleteRange::default()
-        })
-    };
-    let txn = |ops: Vec<TxnOpBody>| {
-        Body::Txn(Txn {
-            then: ops.into_iter().map(|body| TxnOp { body: Some(body) }).collect(),
-            ..Txn::default()
-        })
-    };
+    let delete = |span| TxnOpBody::Delete(delete_span(span));
+    let txn = |ops: Vec<TxnOpBody>| Body::Txn(txn_with(ops));
     match random.random_range(0..40) {
         0..12 => Body::Put(put(key, &value)),
-        12..18 => Body::Put(Put { lease, ..put(key, &value) }),
+        12..18 => Body::Put(put_with_lease(key, &value, lease)),
         18..22 => crate::support::delete(key),
         22..24 => delete_prefix(key),
         24..27 => txn(vec![TxnOpBody::Put(put(b"txn", &value)), delete(KeySpan::prefix(key))]),
@@ -166,10 +154,7 @@ fn export_ignores_later_writes_and_compactions_and_has_bounded_chunks() {
 #[test]
 fn lease_ttl_is_rounded_up_and_the_lease_of_one_key_becomes_ordinary() {
     let mut node = Node::at_level(FEATURE_LEVEL);
-    node.run(Body::Put(Put {
-        ttl_ms: 1001,
-        ..put(b"a", b"")
-    }));
+    node.run(Body::Put(put_with_ttl(b"a", b"", 1001)));
     for id in 2..5000 {
         node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id }));
     }

@@ -3,9 +3,9 @@
 //!
 //! The files in `formats/` are the output of the release that had level 2. They must never change.
 
-use metcd_core::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, PutUser, RoleNames};
+use metcd_core::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, PutUser};
 use metcd_core::state::command::{
-    Body, Command, Compact, Conditions, Delete, DeleteRange, KeySpan, LeaseGrant, LeaseRevoke, Put, Txn, TxnGet, TxnOp, TxnOpBody,
+    Body, Command, Compact, Conditions, Delete, DeleteRange, KeySpan, LeaseGrant, LeaseRevoke, Put, TxnGet, TxnOpBody,
 };
 use metcd_storage::snapshot::SnapshotWriter;
 
@@ -21,13 +21,6 @@ fn apply(node: &mut Node, caller: Option<CallerId>, body: Body) {
     };
     node.seq += 1;
     node.apply(&payload(1, 1, 1, vec![command]));
-}
-
-fn txn<const N: usize>(ops: [TxnOpBody; N]) -> Txn {
-    Txn {
-        then: ops.map(|body| TxnOp { body: Some(body) }).into(),
-        ..Txn::default()
-    }
 }
 
 fn put_with(key: &[u8], edit: impl FnOnce(&mut Put)) -> Put {
@@ -65,8 +58,8 @@ fn with_basic_results(level: u32) -> Node {
         Body::Put(put_with(b"c", |put| put.lease = 7)),
         Body::LeaseRevoke(LeaseRevoke { id: 7 }),
         Body::LeaseRevoke(LeaseRevoke { id: 7 }),
-        Body::Txn(txn([get.clone()])),
-        Body::Txn(txn([
+        Body::Txn(txn_with([get.clone()])),
+        Body::Txn(txn_with([
             TxnOpBody::Put(put(b"d", b"1")),
             get,
             TxnOpBody::Delete(delete_range(b"a", false)),
@@ -115,9 +108,7 @@ fn bytes_of_level_2_are_unchanged() {
     let auth = |change| Body::Auth(AuthCommand { change: Some(change) });
     let root = PutUser {
         name: "root".into(),
-        roles: Some(RoleNames {
-            names: vec!["root".into()],
-        }),
+        roles: Some(role_names(&["root"])),
         password: Some("hash".into()),
         ..PutUser::default()
     };
@@ -130,17 +121,11 @@ fn bytes_of_level_2_are_unchanged() {
             ..CreateToken::default()
         }))
     };
-    let caller = |token| {
-        Some(CallerId {
-            user: 1,
-            token,
-            is_local: false,
-        })
-    };
+    let caller = |token| Some(caller_id(1, token));
     apply(&mut node, None, auth(AuthChange::PutUser(root)));
     apply(&mut node, None, auth(AuthChange::Enable(true)));
     apply(&mut node, caller(1), token(60_000, true));
-    let nested = txn([
+    let nested = txn_with([
         TxnOpBody::Put(put_with(b"e", |put| put.want_prev = true)),
         TxnOpBody::Delete(delete_range(b"b", true)),
     ]);
@@ -148,7 +133,7 @@ fn bytes_of_level_2_are_unchanged() {
         token(0, false),
         Body::LeaseGrant(LeaseGrant { ttl_ms: 9000, id: 0 }),
         Body::Put(put(b"e", b"1")),
-        Body::Txn(txn([TxnOpBody::Txn(nested)])),
+        Body::Txn(txn_with([TxnOpBody::Txn(nested)])),
         Body::DeleteRange(delete_range(b"e", true)),
     ] {
         apply(&mut node, caller(2), body);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use metcd_core::kv_store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch};
-use metcd_core::state::command::{Body, Compact, KeySpan};
+use metcd_core::state::command::KeySpan;
 use metcd_core::state::reader::{RangeQuery, StateReader};
 use metcd_storage::store::open;
 use rand::rngs::StdRng;
@@ -26,8 +26,7 @@ fn keys(reader: &StateReader, prefix: &[u8], descending: bool, limit: usize) -> 
 /// Compacts after a further revision, because the changes of the compacted revision stay.
 fn compact(node: &mut Node) {
     node.put(b"z", b"v");
-    let revision = node.reader().revision();
-    node.run(Body::Compact(Compact { revision })).result.unwrap();
+    node.compact_all().result.unwrap();
 }
 
 #[test]

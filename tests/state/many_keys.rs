@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use metcd_core::state::State;
-use metcd_core::state::command::{Body, Compact, DeleteRange, KeySpan, Txn, TxnOp, TxnOpBody};
+use metcd_core::state::command::{Body, Compact, DeleteRange, KeySpan, Txn, TxnOpBody};
 use metcd_core::state::reader::RangeQuery;
 use metcd_storage::snapshot::{install, write_file};
 use metcd_storage::store::{StoreBackend, open};
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use tempfile::TempDir;
 
 use crate::backends::BACKENDS;
-use crate::support::{Node, all_keys, command, delete, payload, put};
+use crate::support::{Node, all_keys, command, delete, delete_at_most, key_range, payload, put, txn_op_of};
 
 /// Keys are two-byte numbers below this limit.
 const NUMBERS: u16 = 4000;
@@ -23,10 +23,7 @@ fn key(number: u16) -> Vec<u8> {
 }
 
 fn span(numbers: &Range<u16>) -> KeySpan {
-    KeySpan {
-        start: key(numbers.start).into(),
-        end: Some(key(numbers.end).into()),
-    }
+    key_range(key(numbers.start), key(numbers.end))
 }
 
 #[derive(Debug, Clone)]
@@ -105,7 +102,7 @@ impl Member {
                 self.model.retain(|number| !numbers.contains(number));
             }
             Step::Txn(number, numbers) => {
-                let of = |body| TxnOp { body: Some(body) };
+                let of = txn_op_of;
                 let ops = [
                     TxnOpBody::Put(put(&key(*number), b"1")),
                     TxnOpBody::Put(put(&key(*number + 1), b"2")),
@@ -164,11 +161,7 @@ impl Member {
 }
 
 fn delete_range(numbers: &Range<u16>) -> DeleteRange {
-    DeleteRange {
-        span: span(numbers),
-        max_keys: u64::from(NUMBERS),
-        ..DeleteRange::default()
-    }
+    delete_at_most(span(numbers), u64::from(NUMBERS))
 }
 
 proptest! {

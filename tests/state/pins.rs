@@ -4,30 +4,21 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use metcd_core::kv_store::{KvStore, Order, Table};
-use metcd_core::state::command::{Body, Compact, FEATURE_LEVEL, KeySpan, SortBy, Txn, TxnGet, TxnOp, TxnOpBody};
+use metcd_core::state::command::{Body, FEATURE_LEVEL, KeySpan, SortBy, TxnGet, TxnOpBody};
 use metcd_core::state::folders::FolderQuery;
-use metcd_core::state::history::HistoryQuery;
 use metcd_core::state::reader::{RangeQuery, ReadError};
 use metcd_core::state::usage::UsageQuery;
 use metcd_core::state::{SnapshotView, StateReader};
 use parking_lot::Mutex;
 
 use crate::observed::ObservedStore;
-use crate::support::{Node, delete_prefix, drain, everything, put};
+use crate::support::{Node, delete_prefix, drain, everything, history_query, put, txn_with};
 
 /// The revision of the first compaction. It deletes keys, and puts one key twice.
 const OLD: u64 = 14;
 
-fn txn(ops: impl IntoIterator<Item = TxnOpBody>) -> Txn {
-    Txn {
-        then: ops.into_iter().map(|body| TxnOp { body: Some(body) }).collect(),
-        ..Txn::default()
-    }
-}
-
 fn compact(node: &mut Node) {
-    let revision = node.reader().revision();
-    node.run(Body::Compact(Compact { revision })).result.unwrap();
+    node.compact_all().result.unwrap();
 }
 
 /// Returns a state that is compacted at [`OLD`], with later changes of most keys. No garbage is collected.
@@ -45,7 +36,7 @@ fn with_history(store: Arc<ObservedStore>) -> Node {
     };
     let twice = [b"1", b"2"].map(|value| TxnOpBody::Put(put(b"b/0", value)));
     assert_eq!(
-        node.run(Body::Txn(txn([TxnOpBody::Delete(delete)].into_iter().chain(twice))))
+        node.run(Body::Txn(txn_with([TxnOpBody::Delete(delete)].into_iter().chain(twice))))
             .revision,
         OLD
     );
@@ -125,21 +116,15 @@ fn transaction_at_past_revisions_survives_a_compaction() {
             ..TxnGet::default()
         })
     };
-    let nested = TxnOpBody::Txn(txn([get(Some(OLD), SortBy::Value)]));
-    let txn = txn([get(None, SortBy::Key), get(Some(OLD + 2), SortBy::Key), nested]);
+    let nested = TxnOpBody::Txn(txn_with([get(Some(OLD), SortBy::Value)]));
+    let txn = txn_with([get(None, SortBy::Key), get(Some(OLD + 2), SortBy::Key), nested]);
     assert_eq!(count_compacted(|reader| reader.read_txn(&txn)), 0);
 }
 
 #[test]
 fn history_keeps_its_oldest_changes_and_its_previous_values() {
     for span in [KeySpan::prefix(b""), KeySpan::single(b"a/1"), KeySpan::single(b"b/1")] {
-        let query = HistoryQuery {
-            span,
-            before: None,
-            limit: 100,
-            want_prev: true,
-            max_bytes: usize::MAX,
-        };
+        let query = history_query(span, 100, usize::MAX);
         assert_eq!(count_compacted(|reader| reader.history(&query)), 0);
     }
 }

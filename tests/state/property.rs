@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metcd_core::kv_store::{KvStore, MemoryStore, WriteBatch};
+use metcd_core::kv_store::{KvStore, MemoryStore};
 use metcd_core::state::command::{
-    Body, Command, Compact, Compare, Conditions, Delete, DeleteRange, Evict, FEATURE_LEVEL, Idempotency, KeySpan, LeaseExpire, LeaseGrant,
+    Body, Command, Compact, Compare, Conditions, Delete, DeleteRange, FEATURE_LEVEL, Idempotency, KeySpan, LeaseExpire, LeaseGrant,
     LeaseRevoke, Put, RevisionFilter, RevisionJump, Txn, TxnGet, TxnOp, TxnOpBody,
 };
 use metcd_core::state::compression::compress;
@@ -19,7 +19,10 @@ use proptest::prelude::*;
 use raft::eraftpb::Entry;
 
 use crate::model::{Keys, Model};
-use crate::support::{CLUSTER, TERM, all_keys, command, drain, entry, everything, member_of, payload, records_of};
+use crate::support::{
+    CLUSTER, TERM, all_keys, batch_of, command, count_of, drain, entry, everything, evict_up_to, member_of, payload, records_of, replay_of,
+    txn_op_of,
+};
 
 /// Keys with edge cases for ordering and escaping.
 pub const KEYS: [&[u8]; 9] = [b"a", b"a\0", b"a\0b", b"ab", b"b/1", b"b/2", b"b/3", b"\0", b"\xff\xff"];
@@ -123,14 +126,12 @@ fn txn_op() -> impl Strategy<Value = TxnOp> {
         1 => get.prop_map(TxnOpBody::Get),
         1 => delete_range().prop_map(TxnOpBody::Delete),
     ]
-    .prop_map(|body| TxnOp { body: Some(body) })
+    .prop_map(txn_op_of)
 }
 
 fn txn() -> impl Strategy<Value = Txn> {
     let flat = txn_of(txn_op().boxed());
-    let within = flat.clone().prop_map(|txn| TxnOp {
-        body: Some(TxnOpBody::Txn(txn)),
-    });
+    let within = flat.clone().prop_map(|txn| txn_op_of(TxnOpBody::Txn(txn)));
     prop_oneof![2 => flat, 1 => txn_of(prop_oneof![2 => txn_op(), 1 => within].boxed())]
 }
 
@@ -178,7 +179,7 @@ fn body() -> impl Strategy<Value = Body> {
         1 => (1u64..8, term).prop_map(|(id, term)| Body::LeaseExpire(LeaseExpire { id, term })),
         1 => (0u64..40).prop_map(|revision| Body::Compact(Compact { revision })),
         1 => (0u64..60).prop_map(|revision| Body::RevisionJump(RevisionJump { revision })),
-        1 => (0u64..1500).prop_map(|up_to_stamp| Body::Evict(Evict { up_to_stamp, term: TERM })),
+        1 => (0u64..1500).prop_map(|up_to_stamp| Body::Evict(evict_up_to(up_to_stamp, TERM))),
     ]
 }
 
@@ -352,12 +353,7 @@ fn check_lists(reader: &StateReader, keys: &Keys, revision: u64) {
             descending,
             ..all_keys()
         };
-        let count_only = reader
-            .range(&RangeQuery {
-                count_only: true,
-                ..query.clone()
-            })
-            .unwrap();
+        let count_only = reader.range(&count_of(query.clone())).unwrap();
         assert_eq!((count_only.kvs.len(), count_only.count), (0, expected.len() as u64));
         if descending {
             expected.reverse();
@@ -466,13 +462,7 @@ pub fn check_outcome(found: &CommandResult, expected: &Expected) {
         Expected::Fresh(outcome) => assert_eq!(found, outcome),
         Expected::Replayed => assert!(found.replayed, "applied twice: {found:?}"),
         Expected::Again { is_kept: false, .. } if found.result == Err(CommandError::AlreadyApplied) => assert!(found.replayed),
-        Expected::Again { first, .. } => assert_eq!(
-            found,
-            &CommandResult {
-                replayed: true,
-                ..first.clone()
-            }
-        ),
+        Expected::Again { first, .. } => assert_eq!(found, &replay_of(first)),
     }
 }
 
@@ -546,9 +536,7 @@ proptest! {
         let (_, mut origin) = fresh(level);
         origin.apply(first).unwrap();
         let store = Arc::new(MemoryStore::new());
-        let mut batch = WriteBatch::default();
-        records_of(&origin).into_iter().for_each(|record| batch.put(record.table, record.key, record.value));
-        store.write(batch).unwrap();
+        store.write(batch_of(records_of(&origin))).unwrap();
         let mut copy = State::open(store).unwrap();
         copy.apply(rest).unwrap();
         while copy.collect_garbage(2).unwrap() {}
@@ -580,16 +568,7 @@ fn duplicate_proposal_replays_the_stored_result() {
             lease: 0
         }))
     );
-    assert_eq!(
-        again[0],
-        (
-            first[0].0,
-            CommandResult {
-                replayed: true,
-                ..first[0].1.clone()
-            }
-        )
-    );
+    assert_eq!(again[0], (first[0].0, replay_of(&first[0].1)));
 }
 
 /// Adds `base` to the generated lease IDs, so that they name the leases that the cluster assigns.

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use metcd_core::kv_store::{KvStore, MemoryStore, Table};
 use metcd_core::state::auth::command::{AuthChange, AuthCommand, PutUser};
-use metcd_core::state::command::{Body, Compact, FEATURE_LEVEL, LeaseGrant, Put};
+use metcd_core::state::command::{Body, Compact, FEATURE_LEVEL, LeaseGrant};
 use metcd_core::state::{Record, State};
 use metcd_storage::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter, fill, install, verify_file, write_file};
 
-use crate::support::{CLUSTER, Node, delete, idempotency, put};
+use crate::support::{CLUSTER, Node, delete, idempotency, put_with_lease};
 
 /// A state with something in every table.
 fn populated() -> Node {
@@ -17,10 +17,7 @@ fn populated() -> Node {
     node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 5000, id: 0 }));
     for n in 0..300u32 {
         let value = vec![n as u8; 2000];
-        node.run(Body::Put(Put {
-            lease: u64::from(n % 3 == 0),
-            ..put(&(n % 50).to_be_bytes(), &value)
-        }));
+        node.run(Body::Put(put_with_lease(&(n % 50).to_be_bytes(), &value, u64::from(n % 3 == 0))));
     }
     node.run_with(delete(&7u32.to_be_bytes()), idempotency("retry", b"f", 10));
     node.run(Body::Compact(Compact { revision: 120 }));
@@ -96,9 +93,7 @@ fn view_is_unaffected_by_writes_compaction_and_gc() {
         seen.extend(records);
         node.put(&(seen.len() as u32 % 50).to_be_bytes(), b"later");
         node.run(delete(&((seen.len() as u32 + 13) % 50).to_be_bytes()));
-        node.run(Body::Compact(Compact {
-            revision: node.reader().revision(),
-        }));
+        node.compact_all();
         node.collect_all_garbage();
     }
     assert_eq!(seen.len(), expected.len());

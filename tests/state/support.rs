@@ -4,10 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use metcd_core::kv_store::{KvStore, MemoryStore};
+use metcd_core::kv_store::{KvStore, MemoryStore, WriteBatch};
+use metcd_core::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, DeleteNamed, Permission, PutRole, RoleNames};
+use metcd_core::state::auth::hash_of;
 use metcd_core::state::command::{
-    Body, Command, Delete, DeleteRange, EntryPayload, FEATURE_LEVEL, Idempotency, KeySpan, MemberRecord, Put, Stamp,
+    Body, Command, Compact, Delete, DeleteRange, EntryPayload, Evict, FEATURE_LEVEL, Idempotency, KeySpan, MemberRecord, Put, Stamp, Txn,
+    TxnGet, TxnOp, TxnOpBody,
 };
+use metcd_core::state::history::HistoryQuery;
 use metcd_core::state::outcome::{CommandError, CommandResult, PutResult, Success};
 use metcd_core::state::reader::RangeQuery;
 use metcd_core::state::watch::{RevisionEvents, WatchFilter, Watcher};
@@ -78,10 +82,104 @@ pub fn delete(key: &[u8]) -> Body {
 }
 
 pub fn delete_prefix(prefix: &[u8]) -> Body {
-    Body::DeleteRange(DeleteRange {
-        span: KeySpan::prefix(prefix),
+    Body::DeleteRange(delete_span(KeySpan::prefix(prefix)))
+}
+
+pub fn put_with_ttl(key: &[u8], value: &[u8], ttl_ms: u64) -> Put {
+    Put { ttl_ms, ..put(key, value) }
+}
+
+pub fn put_with_lease(key: &[u8], value: &[u8], lease: u64) -> Put {
+    Put { lease, ..put(key, value) }
+}
+
+/// Returns a put that requests the previous value.
+pub fn put_with_prev(key: &[u8], value: &[u8]) -> Put {
+    Put {
+        want_prev: true,
+        ..put(key, value)
+    }
+}
+
+pub fn delete_span(span: KeySpan) -> DeleteRange {
+    DeleteRange {
+        span,
         ..DeleteRange::default()
-    })
+    }
+}
+
+pub fn delete_at_most(span: KeySpan, max_keys: u64) -> DeleteRange {
+    DeleteRange {
+        max_keys,
+        ..delete_span(span)
+    }
+}
+
+pub fn get_span(span: KeySpan) -> TxnGet {
+    TxnGet { span, ..TxnGet::default() }
+}
+
+pub fn key_range(start: impl Into<Bytes>, end: impl Into<Bytes>) -> KeySpan {
+    KeySpan {
+        start: start.into(),
+        end: Some(end.into()),
+    }
+}
+
+pub fn txn_op_of(body: TxnOpBody) -> TxnOp {
+    TxnOp { body: Some(body) }
+}
+
+/// Returns a transaction without comparisons.
+pub fn txn_with(ops: impl IntoIterator<Item = TxnOpBody>) -> Txn {
+    Txn {
+        then: ops.into_iter().map(txn_op_of).collect(),
+        ..Txn::default()
+    }
+}
+
+pub fn evict_up_to(up_to_stamp: u64, term: u64) -> Evict {
+    Evict { up_to_stamp, term }
+}
+
+pub const fn caller_id(user: u64, token: u64) -> CallerId {
+    CallerId {
+        user,
+        token,
+        is_local: false,
+    }
+}
+
+pub fn role_names(roles: &[&str]) -> RoleNames {
+    let names = roles.iter().map(|&role| role.to_owned()).collect();
+    RoleNames { names }
+}
+
+pub fn role_with(name: &str, permissions: Vec<Permission>) -> PutRole {
+    PutRole {
+        name: name.to_owned(),
+        permissions,
+        conditions: None,
+    }
+}
+
+pub fn auth(change: AuthChange) -> Body {
+    Body::Auth(AuthCommand { change: Some(change) })
+}
+
+pub fn create_token(user: &str) -> Body {
+    auth(AuthChange::CreateToken(CreateToken {
+        user: user.to_owned(),
+        hash: hash_of("secret").to_vec().into(),
+        ..CreateToken::default()
+    }))
+}
+
+pub fn named(name: &str) -> DeleteNamed {
+    DeleteNamed {
+        name: name.to_owned(),
+        conditions: None,
+    }
 }
 
 pub fn idempotency(key: &str, fingerprint: &'static [u8], max_entries: u64) -> Idempotency {
@@ -179,6 +277,12 @@ impl Node {
         self.run(Body::Put(put(key, value)))
     }
 
+    /// Compacts the history at the current revision.
+    pub fn compact_all(&mut self) -> CommandResult {
+        let revision = self.reader().revision();
+        self.run(Body::Compact(Compact { revision }))
+    }
+
     /// Returns the current value of a key.
     pub fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.reader().get(key, None).unwrap().1.map(|kv| kv.value.to_vec())
@@ -201,6 +305,30 @@ pub fn records_of(state: &State) -> Vec<Record> {
         all.extend(records);
     }
     all
+}
+
+/// Returns the batch that writes these records to a store.
+pub fn batch_of(records: Vec<Record>) -> WriteBatch {
+    let mut batch = WriteBatch::default();
+    for record in records {
+        batch.put(record.table, record.key, record.value);
+    }
+    batch
+}
+
+pub fn count_of(query: RangeQuery) -> RangeQuery {
+    RangeQuery { count_only: true, ..query }
+}
+
+/// Returns a query for the newest changes with their previous values.
+pub fn history_query(span: KeySpan, limit: usize, max_bytes: usize) -> HistoryQuery {
+    HistoryQuery {
+        span,
+        before: None,
+        limit,
+        want_prev: true,
+        max_bytes,
+    }
 }
 
 pub fn all_keys() -> RangeQuery {
@@ -234,6 +362,14 @@ pub fn drain(watcher: &mut Watcher) -> Vec<RevisionEvents> {
 
 pub fn created(outcome: &CommandResult) -> bool {
     matches!(outcome.result, Ok(Success::Put(PutResult { created: true, .. })))
+}
+
+/// Returns the result of a retry of the command with this result.
+pub fn replay_of(first: &CommandResult) -> CommandResult {
+    CommandResult {
+        replayed: true,
+        ..first.clone()
+    }
 }
 
 pub fn refusal(outcome: &CommandResult) -> Option<&CommandError> {

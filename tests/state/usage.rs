@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use metcd_core::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump, SetQuota, Txn, TxnOp, TxnOpBody};
+use metcd_core::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump, SetQuota, Txn, TxnOpBody};
 use metcd_core::state::outcome::CommandError;
 use metcd_core::state::quota::QuotaMeter;
 use metcd_core::state::usage::{Amount, Usage, UsageQuery};
@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::backends::BACKENDS;
-use crate::support::{Node, command, delete, member_of, put};
+use crate::support::{Node, command, delete, member_of, put, txn_op_of};
 
 /// Each key with the prefixes that contain it, by level.
 const KEYS: [(&[u8], &[&[u8]]); 10] = [
@@ -215,9 +215,7 @@ fn growth_counts_the_larger_branch_and_no_other_prefix() {
             .map(|(counter, _)| String::from_utf8(counter.prefix.clone()).unwrap())
     };
     // Each put has 500 logical bytes.
-    let op = |key: &str| TxnOp {
-        body: Some(TxnOpBody::Put(put(key.as_bytes(), &[0; 431]))),
-    };
+    let op = |key: &str| txn_op_of(TxnOpBody::Put(put(key.as_bytes(), &[0; 431])));
     let txn = |then, or_else| Txn {
         then,
         or_else,
@@ -232,9 +230,7 @@ fn growth_counts_the_larger_branch_and_no_other_prefix() {
         exceeded(Body::Txn(txn(vec![op("q/a/2"), op("q/b/1"), op("q/b/2")], vec![op("q/a/3")]))),
         None
     );
-    let nested = TxnOp {
-        body: Some(TxnOpBody::Txn(txn(vec![], vec![op("q/a/3")]))),
-    };
+    let nested = txn_op_of(TxnOpBody::Txn(txn(vec![], vec![op("q/a/3")])));
     assert_eq!(exceeded(Body::Txn(txn(vec![], vec![op("q/a/2"), nested]))).unwrap(), "q/a/");
 }
 

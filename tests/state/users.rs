@@ -7,14 +7,13 @@ mod shares;
 
 use std::sync::Arc;
 
-use metcd_core::kv_store::{KvStore as _, MemoryStore, WriteBatch};
+use metcd_core::kv_store::{KvStore as _, MemoryStore};
 use metcd_core::state::auth::command::{
-    AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,
+    AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser,
 };
 use metcd_core::state::auth::{AuthDone, AuthError, Credentials, hash_of, token_text};
 use metcd_core::state::command::{
-    Body, Command, Compact, Compare, Conditions, DeleteRange, EntryPayload, Evict, FEATURE_LEVEL, KeySpan, LeaseGrant, Put, Txn, TxnGet,
-    TxnOp, TxnOpBody,
+    Body, Command, Compact, Compare, Conditions, DeleteRange, EntryPayload, FEATURE_LEVEL, KeySpan, LeaseGrant, Put, Txn, TxnOpBody,
 };
 use metcd_core::state::outcome::{CommandError, CommandResult, Success};
 use metcd_core::state::{State, facts};
@@ -24,34 +23,16 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::support::*;
 
-fn auth(change: AuthChange) -> Body {
-    Body::Auth(AuthCommand { change: Some(change) })
-}
-
 fn put_user(name: &str, roles: &[&str]) -> Body {
     auth(AuthChange::PutUser(PutUser {
         name: name.to_owned(),
-        roles: Some(RoleNames {
-            names: roles.iter().map(|&role| role.to_owned()).collect(),
-        }),
+        roles: Some(role_names(roles)),
         ..PutUser::default()
     }))
 }
 
-fn create_token(user: &str) -> Body {
-    auth(AuthChange::CreateToken(CreateToken {
-        user: user.to_owned(),
-        hash: hash_of("secret").to_vec().into(),
-        ..CreateToken::default()
-    }))
-}
-
 fn put_role(permissions: Vec<Permission>) -> Body {
-    auth(AuthChange::PutRole(PutRole {
-        name: "app".to_owned(),
-        permissions,
-        conditions: None,
-    }))
+    auth(AuthChange::PutRole(role_with("app", permissions)))
 }
 
 fn permission(access: PermissionType, span: KeySpan) -> Permission {
@@ -61,16 +42,8 @@ fn permission(access: PermissionType, span: KeySpan) -> Permission {
     }
 }
 
-const ROOT: CallerId = CallerId {
-    user: 1,
-    token: 1,
-    is_local: false,
-};
-const ALICE: CallerId = CallerId {
-    user: 2,
-    token: 2,
-    is_local: false,
-};
+const ROOT: CallerId = caller_id(1, 1);
+const ALICE: CallerId = caller_id(2, 2);
 
 /// Returns a state with authentication enabled, `root`, and `alice` with read and write permission on `a/`.
 fn guarded() -> Node {
@@ -134,10 +107,7 @@ fn account_changes_name_their_caller() {
     assert_eq!(told(ROOT, create_token("bob")), r#"token 3: Some("bob")"#);
     assert_eq!(told(ROOT, put_user("bob", &["none"])), "", "refused");
     assert_eq!(told(ALICE, put_user("bob", &[])), "", "not permitted");
-    let delete = DeleteNamed {
-        name: "bob".to_owned(),
-        conditions: None,
-    };
+    let delete = named("bob");
     assert_eq!(told(ROOT, auth(AuthChange::DeleteUser(delete))), "token 3: None, user bob: None");
     assert_eq!(told(ROOT, auth(AuthChange::Enable(false))), r#"users : Some("off")"#);
 }
@@ -161,10 +131,7 @@ fn command_is_authorized_by_the_state_at_its_index() {
             AuthError::WrongCredentials
         );
         // The user is recreated and gets a new token.
-        let delete = DeleteNamed {
-            name: "alice".to_owned(),
-            conditions: None,
-        };
+        let delete = named("alice");
         for body in [
             auth(AuthChange::DeleteUser(delete)),
             put_user("alice", &["app"]),
@@ -178,10 +145,7 @@ fn command_is_authorized_by_the_state_at_its_index() {
         );
         assert_eq!(node.reader().revision(), revision);
         // Internal commands require no permission.
-        let evict = Evict {
-            up_to_stamp: 0,
-            term: TERM,
-        };
+        let evict = evict_up_to(0, TERM);
         assert_eq!(node.run(Body::Evict(evict)).result, Ok(Success::Done));
         // The same kind of command from an anonymous client does.
         let compact = Body::Compact(Compact { revision: 1 });
@@ -194,11 +158,7 @@ fn command_is_authorized_by_the_state_at_its_index() {
 fn users_survive_restart_and_snapshot() {
     let node = guarded();
     let store = Arc::new(MemoryStore::new());
-    let mut batch = WriteBatch::default();
-    node.records()
-        .into_iter()
-        .for_each(|record| batch.put(record.table, record.key, record.value));
-    store.write(batch).unwrap();
+    store.write(batch_of(node.records())).unwrap();
     let credentials = |token: &str| Credentials::new(None, token);
     for state in [State::open(node.store.clone()).unwrap(), State::open(store).unwrap()] {
         assert_eq!(records_of(&state), node.records());
@@ -223,14 +183,10 @@ fn lease_without_keys_belongs_to_its_creator() {
     let mut node = guarded();
     run_as(&mut node, ROOT, put_user("bob", &["app"]));
     run_as(&mut node, ROOT, create_token("bob"));
-    let bob = CallerId {
-        user: 3,
-        token: 3,
-        is_local: false,
-    };
+    let bob = caller_id(3, 3);
     let granted = run_as(&mut node, ALICE, Body::LeaseGrant(LeaseGrant { ttl_ms: 1000, id: 7 }));
     assert!(granted.result.is_ok());
-    let attach = |key: &[u8]| Body::Put(Put { lease: 7, ..put(key, b"") });
+    let attach = |key: &[u8]| Body::Put(put_with_lease(key, b"", 7));
     assert_eq!(
         run_as(&mut node, bob, attach(b"a/1")).result,
         Err(CommandError::LeaseNotFound { id: 7 })
@@ -426,10 +382,7 @@ impl Random {
                 start: one.into(),
                 end: None,
             },
-            3 if one != two => KeySpan {
-                start: one.clone().min(two.clone()).into(),
-                end: Some(one.max(two).into()),
-            },
+            3 if one != two => key_range(one.clone().min(two.clone()), one.max(two)),
             _ => KeySpan::single(&one),
         }
     }
@@ -458,10 +411,7 @@ impl Random {
     fn delete_range(&mut self, touched: &mut Touched) -> DeleteRange {
         let span = self.span();
         touched.written |= self.within(&span);
-        DeleteRange {
-            span,
-            ..DeleteRange::default()
-        }
+        delete_span(span)
     }
 
     fn txn(&mut self, depth: usize, touched: &mut Touched) -> Txn {
@@ -484,11 +434,11 @@ impl Random {
                 _ => {
                     let span = self.span();
                     touched.read |= self.within(&span);
-                    TxnOpBody::Get(TxnGet { span, ..TxnGet::default() })
+                    TxnOpBody::Get(get_span(span))
                 }
             };
             let branch = if self.random.random() { &mut txn.then } else { &mut txn.or_else };
-            branch.push(TxnOp { body: Some(body) });
+            branch.push(txn_op_of(body));
         }
         txn
     }

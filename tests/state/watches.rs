@@ -6,12 +6,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use metcd_core::state::StateError;
 use metcd_core::state::command::{Body, Compact, KeySpan, RevisionJump};
-use metcd_core::state::history::HistoryQuery;
 use metcd_core::state::outcome::Success;
 use metcd_core::state::reader::{RangeQuery, ReadError};
 use metcd_core::state::watch::{Changes, EventKind, PrevValues, WatchFilter, WatchMark, Watcher};
 
-use crate::support::{Node, all_keys, command, delete, delete_prefix, drain, everything, payload, put};
+use crate::support::{
+    Node, all_keys, batch_of, command, delete, delete_prefix, delete_span, drain, everything, history_query, key_range, payload, put,
+    txn_op_of,
+};
 
 fn prefix(prefix: &[u8]) -> WatchFilter {
     WatchFilter {
@@ -95,10 +97,7 @@ fn filter_selects_keys_and_event_types() {
             1,
         )
         .unwrap();
-    let span = KeySpan {
-        start: "b".into(),
-        end: Some("d".into()),
-    };
+    let span = key_range("b", "d");
     let mut range = reader.watch(WatchFilter { span, ..everything(false) }, 1).unwrap();
     for key in [&b"a"[..], b"a\0", b"b", b"c", b"d"] {
         node.put(key, b"1");
@@ -245,11 +244,7 @@ fn watch_from_the_compacted_revision_includes_its_deletions() {
     // A snapshot includes these events, and the next compaction deletes them from both states.
     let mut copy = Node::at_level(2);
     copy.store.clear().unwrap();
-    let mut batch = metcd_core::kv_store::WriteBatch::default();
-    node.records()
-        .into_iter()
-        .for_each(|record| batch.put(record.table, record.key, record.value));
-    copy.store.write(batch).unwrap();
+    copy.store.write(batch_of(node.records())).unwrap();
     copy.state.reload().unwrap();
     copy.seq = node.seq;
     assert_eq!(see(&copy), seen);
@@ -340,12 +335,7 @@ fn a_watch_survives_the_installation_of_a_snapshot_that_still_has_its_history() 
     let mut leader = Node::new();
     put_many(&mut leader, b"a", 10);
     node.store.clear().unwrap();
-    let mut batch = metcd_core::kv_store::WriteBatch::default();
-    leader
-        .records()
-        .into_iter()
-        .for_each(|record| batch.put(record.table, record.key, record.value));
-    node.store.write(batch).unwrap();
+    node.store.write(batch_of(leader.records())).unwrap();
     node.state.reload().unwrap();
     assert_eq!(revisions(&drain(&mut watcher)), (2..=11).collect::<Vec<_>>());
     node.seq = leader.seq;
@@ -388,10 +378,7 @@ fn reads_fail_during_snapshot_installation() {
     node.store.clear().unwrap();
     assert_unread();
     for some in records.chunks(500) {
-        let mut batch = metcd_core::kv_store::WriteBatch::default();
-        some.iter()
-            .for_each(|record| batch.put(record.table, record.key.clone(), record.value.clone()));
-        node.store.write(batch).unwrap();
+        node.store.write(batch_of(some.to_vec())).unwrap();
         assert_unread();
     }
     node.state.reload().unwrap();
@@ -500,13 +487,10 @@ fn watchers_at_different_positions_converge() {
 /// A watch that reads the index must find the same events as a scan, also if a revision changes a key several times.
 #[test]
 fn narrow_watches_equal_a_selection_from_all_events() {
-    use metcd_core::state::command::{DeleteRange, Txn, TxnOp, TxnOpBody};
+    use metcd_core::state::command::{Txn, TxnOpBody};
     use rand::{RngExt as _, SeedableRng as _};
     let key = |n: u32| format!("{n:04}").into_bytes();
-    let range = |start, length| KeySpan {
-        start: key(start).into(),
-        end: Some(key(start + length).into()),
-    };
+    let range = |start, length| key_range(key(start), key(start + length));
     let mut random = rand::rngs::StdRng::seed_from_u64(45);
     let mut node = Node::at_level(4);
     let mut filters = vec![WatchFilter::of(KeySpan::single(b"rare")), WatchFilter::of(range(0, 9000))];
@@ -521,9 +505,7 @@ fn narrow_watches_equal_a_selection_from_all_events() {
     }
     let open = |node: &Node, after| Vec::from_iter(filters.iter().map(|filter| node.reader().watch(filter.clone(), after).unwrap()));
     // The wide range has too many keys, and `rare` too many versions, for one step of a search.
-    let puts = (1000..3500).map(|n| TxnOp {
-        body: Some(TxnOpBody::Put(put(&key(n), b""))),
-    });
+    let puts = (1000..3500).map(|n| txn_op_of(TxnOpBody::Put(put(&key(n), b""))));
     node.run(Body::Txn(Txn {
         then: puts.collect(),
         ..Txn::default()
@@ -534,13 +516,10 @@ fn narrow_watches_equal_a_selection_from_all_events() {
             live = open(&node, 1);
         }
         let operations = (0..[1, 5, 150][round % 3]).map(|_| match (random.random_range(0..200), random.random_range(0..8)) {
-            (start, 0) => TxnOpBody::Delete(DeleteRange {
-                span: range(start, 20),
-                ..DeleteRange::default()
-            }),
+            (start, 0) => TxnOpBody::Delete(delete_span(range(start, 20))),
             (n, value) => TxnOpBody::Put(put(&key(n), &[value])),
         });
-        let then = operations.map(|body| TxnOp { body: Some(body) }).collect();
+        let then = operations.map(txn_op_of).collect();
         node.run(Body::Txn(Txn { then, ..Txn::default() }));
         put_many(&mut node, b"rare", 20);
         put_many(&mut node, b"other", 170);
@@ -581,13 +560,7 @@ fn previous_values_count_toward_a_batch_or_page_and_can_be_omitted() {
         assert_eq!(watcher.next().now_or_never().unwrap().unwrap().len(), 2);
         assert_eq!(revisions(&drain(&mut watcher)), Vec::from_iter(after + 3..=after + 8));
     }
-    let query = HistoryQuery {
-        span: KeySpan::prefix(b""),
-        before: None,
-        limit: 8,
-        want_prev: true,
-        max_bytes: 1 << 20,
-    };
+    let query = history_query(KeySpan::prefix(b""), 8, 1 << 20);
     let page = reader.history(&query).unwrap();
     assert_eq!((page.changes.len(), page.next), (2, Some(after + 7)));
 

@@ -1,21 +1,20 @@
 //! Users and roles keep their permissions, and no conversion opens the store or locks out its administrators.
 
 use bytes::Bytes;
-use metcd_core::state::auth::command::{AuthChange, AuthCommand, CreateToken, Permission, PermissionType, PutRole, PutUser, RoleNames};
+use metcd_core::state::auth::command::{AuthChange, AuthCommand, CreateToken, Permission, PermissionType, PutUser};
 use metcd_storage::snapshot::etcd::NoAdministrator;
 use prost::encoding::string;
 
 use super::files::{Pair, database};
 use super::*;
+use crate::support::role_with;
 
 const HASH: &str = "$2a$04$aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
 fn user(name: &str, roles: &[&str], password: &str, bcrypt: &str, certificate: bool) -> AuthChange {
     AuthChange::PutUser(PutUser {
         name: name.to_owned(),
-        roles: Some(RoleNames {
-            names: roles.iter().map(|&role| role.to_owned()).collect(),
-        }),
+        roles: Some(role_names(roles)),
         certificate: Some(certificate),
         password: Some(password.to_owned()),
         bcrypt: bcrypt.to_owned(),
@@ -53,11 +52,10 @@ fn warnings(node: &Node) -> Result<String, NoAdministrator> {
 
 #[test]
 fn users_and_roles_survive_and_lost_passwords_are_reported() {
-    let role = AuthChange::PutRole(PutRole {
-        name: "app".to_owned(),
-        permissions: vec![read("x", None), read("k", Some("k\0")), read("", Some("b")), read("", Some("\0"))],
-        conditions: None,
-    });
+    let role = AuthChange::PutRole(role_with(
+        "app",
+        vec![read("x", None), read("k", Some("k\0")), read("", Some("b")), read("", Some("\0"))],
+    ));
     let node = enabled_with(vec![
         role,
         user("root", &["root"], "argon", HASH, false),
@@ -136,11 +134,7 @@ fn names_of_etcd_get_no_built_in_meaning() {
 #[test]
 fn own_role_with_a_built_in_name_survives_and_gets_no_other_users() {
     let permissions = vec![read("x", None)];
-    let role = AuthChange::PutRole(PutRole {
-        name: "etcd-monitor".to_owned(),
-        permissions: permissions.clone(),
-        conditions: None,
-    });
+    let role = AuthChange::PutRole(role_with("etcd-monitor", permissions.clone()));
     let node = enabled_with(vec![
         role,
         user("root", &["root"], "argon", HASH, false),

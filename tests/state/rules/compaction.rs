@@ -19,12 +19,9 @@ fn compaction_rejects_future_and_compacted_revisions() {
     let mut node = Node::new();
     (0..5).for_each(|_| drop(node.put(b"a", b"1")));
     let compact = |revision| Body::Compact(Compact { revision });
-    assert_eq!(refusal(&node.run(compact(9))), Some(&CommandError::FutureRevision { current: 6 }));
+    assert_rejected(&node.run(compact(9)), CommandError::FutureRevision { current: 6 });
     assert_eq!(node.run(compact(4)).result, Ok(Success::Compact { compacted_revision: 4 }));
-    assert_eq!(
-        refusal(&node.run(compact(4))),
-        Some(&CommandError::Compacted { compacted_revision: 4 })
-    );
+    assert_rejected(&node.run(compact(4)), CommandError::Compacted { compacted_revision: 4 });
     assert!(matches!(
         node.reader().get(b"a", Some(3)),
         Err(ReadError::Compacted { compacted_revision: 4 })
@@ -63,9 +60,7 @@ fn garbage_collection_retains_only_live_records() {
         node.put(b"b", &[round]);
         node.run(delete(b"b"));
     }
-    node.run(Body::Compact(Compact {
-        revision: node.reader().revision(),
-    }));
+    node.compact_all();
     node.collect_all_garbage();
     let rows = |table| {
         let mut rows = 0;

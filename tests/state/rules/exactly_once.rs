@@ -8,13 +8,7 @@ fn duplicate_command_is_applied_once_and_returns_its_first_result() {
     let first = node.apply(&payload(1, 1, 1, vec![command(1, Body::Put(put(b"a", b"1")))]));
     node.apply(&payload(2, 1, 1, vec![command(1, Body::Put(put(b"a", b"2")))]));
     let again = node.apply(&payload(1, 1, 1, vec![command(1, Body::Put(put(b"a", b"1")))]));
-    assert_eq!(
-        again,
-        [CommandResult {
-            replayed: true,
-            ..first[0].clone()
-        }]
-    );
+    assert_eq!(again, [replay_of(&first[0])]);
     assert_eq!(node.value(b"a").as_deref(), Some(&b"2"[..]));
 }
 
@@ -23,7 +17,7 @@ fn duplicate_command_without_a_stored_result_returns_already_applied() {
     let mut node = Node::new();
     let range = payload(1, 1, 1, vec![command(1, delete_prefix(b"x"))]);
     node.apply(&range);
-    assert_eq!(refusal(&node.apply(&range)[0]), Some(&CommandError::AlreadyApplied));
+    assert_rejected(&node.apply(&range)[0], CommandError::AlreadyApplied);
 }
 
 /// After a leader change, a request is proposed again and its caller still needs the result.
@@ -43,17 +37,14 @@ fn duplicate_txn_returns_its_first_result_unless_it_contains_previous_values() {
     };
     let update = |then: TxnOpBody| {
         let (get, compare) = (
-            TxnGet {
-                span: KeySpan::single(b"k"),
-                ..TxnGet::default()
-            },
+            get_span(KeySpan::single(b"k")),
             Compare {
                 key: "k".into(),
                 target: CompareTarget::ModRevision as i32,
                 ..Compare::default()
             },
         );
-        let op = |body| vec![TxnOp { body: Some(body) }];
+        let op = |body| vec![txn_op_of(body)];
         Body::Txn(Txn {
             compare: vec![compare],
             then: op(then),
@@ -72,11 +63,8 @@ fn duplicate_txn_returns_its_first_result_unless_it_contains_previous_values() {
     assert_eq!((&failed.0.result, failed.0.revision), (&failed.1.result, failed.1.revision));
     let granted = twice(Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id: 0 }));
     assert_eq!(granted.0.result, granted.1.result);
-    let replaced = twice(txn_of(vec![TxnOpBody::Put(Put {
-        want_prev: true,
-        ..put(b"k", b"3")
-    })]));
-    assert_eq!(refusal(&replaced.1), Some(&CommandError::AlreadyApplied));
+    let replaced = twice(txn_of(vec![TxnOpBody::Put(put_with_prev(b"k", b"3"))]));
+    assert_rejected(&replaced.1, CommandError::AlreadyApplied);
 }
 
 #[test]

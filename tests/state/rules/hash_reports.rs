@@ -21,8 +21,7 @@ fn hash_report_is_deterministic_and_due_every_ten_thousand_entries() {
     assert_eq!(report, run(9_999));
 }
 
-#[test]
-fn a_member_that_differs_from_the_majority_learns_it_from_the_log() {
+fn with_divergent_member_3() -> Node {
     let mut node = Node::new();
     for (member, hash) in [(1, b"same"), (2, b"same"), (3, b"else")] {
         node.run(Body::HashReport(HashReport {
@@ -31,28 +30,23 @@ fn a_member_that_differs_from_the_majority_learns_it_from_the_log() {
             hash: Bytes::from_static(hash),
         }));
     }
+    node
+}
+
+#[test]
+fn a_member_that_differs_from_the_majority_learns_it_from_the_log() {
+    let node = with_divergent_member_3();
     assert!(node.reader().divergence(3).is_some());
     assert_eq!((node.reader().divergence(1), node.reader().disagreement()), (None, None));
 }
 
 #[test]
 fn divergence_survives_restarts_and_snapshots() {
-    let mut node = Node::new();
-    for (member, hash) in [(1, b"same"), (2, b"same"), (3, b"else")] {
-        node.run(Body::HashReport(HashReport {
-            member,
-            index: 10_000,
-            hash: Bytes::from_static(hash),
-        }));
-    }
+    let node = with_divergent_member_3();
     let restarted = State::open(node.store.clone()).unwrap();
     assert_eq!(restarted.reader().divergence(3), node.reader().divergence(3));
     let copied: Arc<dyn KvStore> = Arc::new(MemoryStore::new());
-    let mut batch = WriteBatch::default();
-    node.records()
-        .into_iter()
-        .for_each(|record| batch.put(record.table, record.key, record.value));
-    copied.write(batch).unwrap();
+    copied.write(batch_of(node.records())).unwrap();
     let copy = State::open(copied).unwrap().reader();
     assert_eq!(copy.divergence(3), node.reader().divergence(3));
     assert!(copy.divergence(3).is_some() && copy.divergence(1).is_none());

@@ -11,7 +11,7 @@ fn idempotency_key_replays_the_first_result_without_changes() {
     assert_eq!(again, CommandResult { replayed: true, ..first });
     assert_eq!(node.value(b"a").as_deref(), Some(&b"2"[..]));
     let other = node.run_with(Body::Put(put(b"a", b"3")), idempotency("k", b"another request", 10));
-    assert_eq!(refusal(&other), Some(&CommandError::IdempotencyKeyReused));
+    assert_rejected(&other, CommandError::IdempotencyKeyReused);
 }
 
 #[test]
@@ -22,21 +22,16 @@ fn result_size_counts_towards_the_table_limit() {
         max_bytes: 1000,
         ..idempotency(key, b"f", 10)
     };
-    let with_prev = |value: &'static [u8]| {
-        Body::Put(Put {
-            want_prev: true,
-            ..put(b"a", value)
-        })
-    };
+    let with_prev = |value: &'static [u8]| Body::Put(put_with_prev(b"a", value));
     assert!(node.run_with(with_prev(b"1"), bounded("1")).result.is_ok());
     let rejected = node.run_with(with_prev(b"2"), bounded("2"));
-    assert_eq!(refusal(&rejected), Some(&CommandError::IdempotencyTableFull));
+    assert_rejected(&rejected, CommandError::IdempotencyTableFull);
     assert!(
         node.run_with(with_prev(b"1"), bounded("1")).replayed,
         "stored results are still replayed"
     );
     let up_to_stamp = node.reader().oldest_idempotency_stamp().unwrap();
-    node.run(Body::Evict(Evict { up_to_stamp, term: TERM }));
+    node.run(Body::Evict(evict_up_to(up_to_stamp, TERM)));
     assert!(node.run_with(with_prev(b"2"), bounded("2")).result.is_ok());
 }
 
@@ -45,19 +40,13 @@ fn full_idempotency_table_rejects_new_keys_until_eviction() {
     let mut node = Node::new();
     node.run_with(delete(b"none"), idempotency("1", b"f", 1));
     let rejected = node.run_with(Body::Put(put(b"a", b"1")), idempotency("2", b"f", 1));
-    assert_eq!(refusal(&rejected), Some(&CommandError::IdempotencyTableFull));
+    assert_rejected(&rejected, CommandError::IdempotencyTableFull);
     assert_eq!((node.value(b"a"), node.reader().idempotency_len()), (None, 1));
     let up_to_stamp = node.reader().oldest_idempotency_stamp().unwrap();
-    node.run(Body::Evict(Evict {
-        up_to_stamp: up_to_stamp - 1,
-        term: TERM,
-    }));
-    node.run(Body::Evict(Evict {
-        up_to_stamp,
-        term: TERM + 1,
-    }));
+    node.run(Body::Evict(evict_up_to(up_to_stamp - 1, TERM)));
+    node.run(Body::Evict(evict_up_to(up_to_stamp, TERM + 1)));
     assert_eq!(node.reader().idempotency_len(), 1);
-    node.run(Body::Evict(Evict { up_to_stamp, term: TERM }));
+    node.run(Body::Evict(evict_up_to(up_to_stamp, TERM)));
     assert_eq!(node.reader().idempotency_len(), 0);
     assert!(created(&node.run_with(Body::Put(put(b"a", b"1")), idempotency("2", b"f", 1))));
 }
@@ -84,10 +73,7 @@ fn rule_14_session_has_one_record_and_rejects_delayed_duplicates() {
         (reader.idempotency_len(), reader.idempotency_sessions(), reader.idempotency_bytes()),
         (1, 1, bytes)
     );
-    assert_eq!(
-        refusal(&put_in_session(&mut node, 7, 49)),
-        Some(&CommandError::IdempotencyKeyReused)
-    );
+    assert_rejected(&put_in_session(&mut node, 7, 49), CommandError::IdempotencyKeyReused);
     assert_eq!(node.value(b"a").as_deref(), Some(&b"50"[..]));
     // A full store admits only the retry.
     let stored = [50, 51].map(|number| reader.has_stored_result(&format!("metcd-session:{:032x}:{number}", 7), None));
@@ -96,12 +82,9 @@ fn rule_14_session_has_one_record_and_rejects_delayed_duplicates() {
     // The retention counts from the last write.
     let up_to_stamp = node.time_ms;
     assert!(put_in_session(&mut node, 7, 60).result.is_ok());
-    node.run(Body::Evict(Evict { up_to_stamp, term: TERM }));
+    node.run(Body::Evict(evict_up_to(up_to_stamp, TERM)));
     assert!(put_in_session(&mut node, 7, 60).replayed);
-    node.run(Body::Evict(Evict {
-        up_to_stamp: u64::MAX,
-        term: TERM,
-    }));
+    node.run(Body::Evict(evict_up_to(u64::MAX, TERM)));
     assert_eq!((reader.idempotency_sessions(), reader.idempotency_bytes()), (0, 0));
 }
 
@@ -109,7 +92,7 @@ fn rule_14_session_has_one_record_and_rejects_delayed_duplicates() {
 fn rule_14_session_continues_across_an_upgrade() {
     let mut node = Node::of(Arc::new(MemoryStore::new()), &[1]);
     assert!(created(&put_in_session(&mut node, 7, 1)));
-    assert_eq!(refusal(&put_in_session(&mut node, 7, 2)), Some(&CommandError::IdempotencyTableFull));
+    assert_rejected(&put_in_session(&mut node, 7, 2), CommandError::IdempotencyTableFull);
     node.run(Body::MemberUpdate(MemberUpdate {
         id: 1,
         feature_level: Some(FEATURE_LEVEL),

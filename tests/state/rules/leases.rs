@@ -7,10 +7,7 @@ fn revoking_a_lease_deletes_its_keys_in_one_revision() {
     let mut node = Node::new();
     let id = lease_of(&node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 5000, id: 0 })));
     for key in [b"a", b"b"] {
-        node.run(Body::Put(Put {
-            lease: id,
-            ..put(key, b"1")
-        }));
+        node.run(Body::Put(put_with_lease(key, b"1", id)));
     }
     assert_eq!(node.reader().lease_keys(id).unwrap(), [&b"a"[..], &b"b"[..]]);
     let outcome = node.run(Body::LeaseRevoke(LeaseRevoke { id }));
@@ -21,14 +18,8 @@ fn revoking_a_lease_deletes_its_keys_in_one_revision() {
 #[test]
 fn an_expiry_decided_in_another_term_is_void() {
     let mut node = Node::new();
-    let id = lease_of(&node.run(Body::Put(Put {
-        ttl_ms: 5000,
-        ..put(b"a", b"1")
-    })));
-    assert_eq!(
-        refusal(&node.run(Body::LeaseExpire(LeaseExpire { id, term: TERM - 1 }))),
-        Some(&CommandError::Void)
-    );
+    let id = lease_of(&node.run(Body::Put(put_with_ttl(b"a", b"1", 5000))));
+    assert_rejected(&node.run(Body::LeaseExpire(LeaseExpire { id, term: TERM - 1 })), CommandError::Void);
     assert!(node.value(b"a").is_some());
     node.run(Body::LeaseExpire(LeaseExpire { id, term: TERM }));
     assert_eq!(node.value(b"a"), None);
@@ -38,26 +29,13 @@ fn an_expiry_decided_in_another_term_is_void() {
 fn owned_lease_is_removed_when_its_key_is_overwritten_or_deleted() {
     let endings: [fn() -> Body; 4] = [
         || Body::Put(put(b"a", b"2")),
-        || {
-            Body::Put(Put {
-                ttl_ms: 9000,
-                ..put(b"a", b"2")
-            })
-        },
+        || Body::Put(put_with_ttl(b"a", b"2", 9000)),
         || delete(b"a"),
-        || {
-            txn_of(vec![TxnOpBody::Delete(DeleteRange {
-                span: KeySpan::prefix(b"a"),
-                ..DeleteRange::default()
-            })])
-        },
+        || txn_of(vec![TxnOpBody::Delete(delete_span(KeySpan::prefix(b"a")))]),
     ];
     for end in endings {
         let mut node = Node::new();
-        let id = lease_of(&node.run(Body::Put(Put {
-            ttl_ms: 5000,
-            ..put(b"a", b"1")
-        })));
+        let id = lease_of(&node.run(Body::Put(put_with_ttl(b"a", b"1", 5000))));
         assert_eq!(node.state.take_lease_changes(), [LeaseChange::Granted { id, ttl_ms: 5000 }]);
         node.run(end());
         assert!(node.state.take_lease_changes().contains(&LeaseChange::Removed { id }));
@@ -79,22 +57,16 @@ fn rejected_put_with_ttl_creates_no_lease() {
         conditions,
         ..put(b"a", b"2")
     }));
-    assert_eq!(refusal(&outcome), Some(&CommandError::PreconditionFailed { current: Some(2) }));
+    assert_rejected(&outcome, CommandError::PreconditionFailed { current: Some(2) });
     assert_eq!(node.reader().leases(), []);
 }
 
 #[test]
 fn other_keys_cannot_attach_to_an_owned_lease() {
     let mut node = Node::new();
-    let id = lease_of(&node.run(Body::Put(Put {
-        ttl_ms: 5000,
-        ..put(b"a", b"1")
-    })));
-    let outcome = node.run(Body::Put(Put {
-        lease: id,
-        ..put(b"b", b"1")
-    }));
-    assert_eq!(refusal(&outcome), Some(&CommandError::LeaseNotFound { id }));
+    let id = lease_of(&node.run(Body::Put(put_with_ttl(b"a", b"1", 5000))));
+    let outcome = node.run(Body::Put(put_with_lease(b"b", b"1", id)));
+    assert_rejected(&outcome, CommandError::LeaseNotFound { id });
 }
 
 #[test]
@@ -105,9 +77,9 @@ fn assigned_lease_ids_are_never_used_again() {
     node.run(Body::LeaseRevoke(LeaseRevoke { id: first }));
     let second = lease_of(&node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id: 0 })));
     assert!(second != first && second != 2);
-    assert_eq!(
-        refusal(&node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id: second }))),
-        Some(&CommandError::LeaseExists { id: second })
+    assert_rejected(
+        &node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id: second })),
+        CommandError::LeaseExists { id: second },
     );
 }
 
@@ -119,18 +91,11 @@ fn a_large_lease_is_deleted_in_steps() {
     let mut node = Node::at_level(3);
     let (id, count) = (1, MAX_ATOMIC_KEYS + 1);
     node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 5000, id }));
-    let attach = |n: usize| Put {
-        lease: id,
-        ..put(&n.to_be_bytes(), b"")
-    };
+    let attach = |n: usize| put_with_lease(&n.to_be_bytes(), b"", id);
     node.run(txn_of((0..count).map(attach).map(TxnOpBody::Put).collect()));
     let restored = |node: &Node| {
-        let mut batch = WriteBatch::default();
-        for record in node.records() {
-            batch.put(record.table, record.key, record.value);
-        }
         let store = Arc::new(MemoryStore::new());
-        store.write(batch).unwrap();
+        store.write(batch_of(node.records())).unwrap();
         let state = State::open(store.clone()).unwrap();
         Node { store, state, ..*node }
     };
@@ -154,10 +119,7 @@ fn a_large_lease_is_deleted_in_steps() {
         (reader.lease(id).unwrap().ttl_ms, reader.count_lease_keys(id, count)),
         (0, count - STEP_KEYS)
     );
-    assert_eq!(
-        refusal(&upgraded.run(Body::Put(attach(0)))),
-        Some(&CommandError::LeaseNotFound { id })
-    );
+    assert_rejected(&upgraded.run(Body::Put(attach(0))), CommandError::LeaseNotFound { id });
     upgraded.run(Body::LeaseExpire(LeaseExpire { id, term: TERM }));
     assert_eq!((reader.lease(id), reader.range(&all_keys()).unwrap().kvs), (None, vec![]));
 }

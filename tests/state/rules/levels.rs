@@ -2,7 +2,7 @@
 
 use metcd_storage::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
 
-use super::members::{change, conf_state};
+use super::members::{conf_state, removal};
 use super::*;
 
 fn node(level: u32) -> Node {
@@ -90,10 +90,7 @@ fn removed_member_continues_after_the_cluster_level_rises() {
     let mut node = node(1);
     node.state.set_member(1);
     node.run(advertise(2, 2));
-    let remove = MembershipChange {
-        remove: vec![1],
-        ..change()
-    };
+    let remove = removal(1);
     node.change(&remove, conf_state(&[2, 3], &[], &[])).unwrap();
     let last = payload(2, 1, 1, vec![command(1, advertise(3, 2))]);
     assert!(node.state.apply(&[entry(node.next_index(), 9_000, &last)]).is_ok());

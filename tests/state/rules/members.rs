@@ -42,6 +42,20 @@ pub(super) fn change() -> MembershipChange {
     }
 }
 
+pub(super) fn addition(member: MemberRecord) -> MembershipChange {
+    MembershipChange {
+        add: vec![member],
+        ..change()
+    }
+}
+
+pub(super) fn removal(id: u64) -> MembershipChange {
+    MembershipChange {
+        remove: vec![id],
+        ..change()
+    }
+}
+
 impl Node {
     /// Applies a change as Raft would. `after` is the resulting configuration.
     pub(super) fn change(&mut self, change: &MembershipChange, after: ConfState) -> Result<Success, CommandError> {
@@ -68,10 +82,7 @@ fn code_of(result: &Result<Success, CommandError>) -> Option<ConflictCode> {
 #[test]
 fn rule_25_member_is_added_promoted_and_removed_and_its_id_is_not_reused() {
     let mut node = Node::new();
-    let add = MembershipChange {
-        add: vec![member(4)],
-        ..change()
-    };
+    let add = addition(member(4));
     assert_eq!(node.change(&add, conf_state(&[1, 2, 3], &[4], &[])), Ok(Success::Done));
     assert_eq!(code_of(&node.change(&add, ConfState::default())), Some(ConflictCode::MemberExists));
     let promote = MembershipChange {
@@ -83,10 +94,7 @@ fn rule_25_member_is_added_promoted_and_removed_and_its_id_is_not_reused() {
         code_of(&node.change(&promote, ConfState::default())),
         Some(ConflictCode::NotALearner)
     );
-    let remove = MembershipChange {
-        remove: vec![4],
-        ..change()
-    };
+    let remove = removal(4);
     assert_eq!(node.change(&remove, conf_state(&[1, 2, 3], &[], &[])), Ok(Success::Done));
     assert_eq!(node.member_ids(), [1, 2, 3]);
     node.state = State::open(node.store.clone()).unwrap();
@@ -115,10 +123,7 @@ fn outgoing_member_remains_until_the_joint_configuration_is_left() {
     };
     node.change(&swap, conf_state(&[1, 3, 4], &[], &[1, 2, 3])).unwrap();
     assert_eq!((node.member_ids(), node.reader().is_removed(2)), (vec![1, 2, 3, 4], false));
-    let meanwhile = MembershipChange {
-        add: vec![member(5)],
-        ..change()
-    };
+    let meanwhile = addition(member(5));
     assert_eq!(
         code_of(&node.change(&meanwhile, ConfState::default())),
         Some(ConflictCode::ChangeInProgress)
@@ -134,15 +139,9 @@ fn outgoing_member_remains_until_the_joint_configuration_is_left() {
 fn invalid_changes_are_rejected_without_effect() {
     let mut node = Node::of(std::sync::Arc::new(metcd_core::kv_store::MemoryStore::new()), &[1]);
     let before = node.records();
-    let last = MembershipChange {
-        remove: vec![1],
-        ..change()
-    };
+    let last = removal(1);
     assert_eq!(code_of(&node.change(&last, ConfState::default())), Some(ConflictCode::UnsafeChange));
-    let same_address = MembershipChange {
-        add: vec![MemberRecord { id: 9, ..member(1) }],
-        ..change()
-    };
+    let same_address = addition(MemberRecord { id: 9, ..member(1) });
     assert_eq!(
         code_of(&node.change(&same_address, ConfState::default())),
         Some(ConflictCode::MemberExists)
@@ -165,14 +164,7 @@ fn invalid_changes_are_rejected_without_effect() {
 #[test]
 fn mismatch_between_raft_change_and_membership_change_is_rejected() {
     let mut node = Node::new();
-    let honest = conf_entry(
-        2,
-        &MembershipChange {
-            add: vec![member(4)],
-            ..change()
-        },
-        ConfChangeTransition::Auto,
-    );
+    let honest = conf_entry(2, &addition(member(4)), ConfChangeTransition::Auto);
     let mut forged = ConfChangeV2::parse_from_bytes(&honest.data).unwrap();
     forged.mut_changes()[0].set_change_type(ConfChangeType::AddNode);
     assert_eq!(node.state.begin_conf(&raw_conf_entry(2, &forged)).unwrap(), ConfDecision::Refuse);
@@ -185,14 +177,7 @@ fn mismatch_between_raft_change_and_membership_change_is_rejected() {
 fn a_removed_members_late_proposals_are_void() {
     let mut node = Node::new();
     node.apply(&payload(3, 1, 1, vec![command(1, Body::Put(put(b"a", b"1")))]));
-    node.change(
-        &MembershipChange {
-            remove: vec![3],
-            ..change()
-        },
-        conf_state(&[1, 2], &[], &[]),
-    )
-    .unwrap();
+    node.change(&removal(3), conf_state(&[1, 2], &[], &[])).unwrap();
     assert_eq!(node.apply(&payload(3, 1, 1, vec![command(1, Body::Put(put(b"a", b"again")))])), []);
     assert_eq!(node.value(b"a").as_deref(), Some(&b"1"[..]));
 }
@@ -214,5 +199,5 @@ fn a_member_is_bound_to_its_first_data_directory() {
         id: 9,
         ..MemberUpdate::default()
     });
-    assert_eq!(refusal(&node.run(unknown)), Some(&CommandError::MemberNotFound { id: 9 }));
+    assert_rejected(&node.run(unknown), CommandError::MemberNotFound { id: 9 });
 }

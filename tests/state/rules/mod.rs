@@ -17,8 +17,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use metcd_core::kv_store::{KvStore, MemoryStore, WriteBatch};
 use metcd_core::state::command::{
-    Body, Compact, Compare, CompareOp, CompareTarget, DeleteRange, EntryPayload, Evict, FEATURE_LEVEL, HashReport, KeySpan, LeaseExpire,
-    LeaseGrant, LeaseRevoke, MemberRecord, MemberUpdate, MembershipChange, Put, RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
+    Body, Compact, Compare, CompareOp, CompareTarget, DeleteRange, EntryPayload, FEATURE_LEVEL, HashReport, KeySpan, LeaseExpire,
+    LeaseGrant, LeaseRevoke, MemberRecord, MemberUpdate, MembershipChange, Put, RevisionFilter, SortBy, Txn, TxnGet, TxnOpBody,
 };
 use metcd_core::state::outcome::{
     CommandError, CommandResult, ConflictCode, DeleteRangeResult, KeyValue, LeaseGrantResult, PutResult, Success, TxnResponse, TxnResult,
@@ -29,15 +29,13 @@ use prost::Message;
 use protobuf::Message as ProtobufMessage;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};
 
-use crate::support::{Node, TERM, all_keys, command, created, delete, delete_prefix, entry, idempotency, member, payload, put, refusal};
+use crate::support::{
+    Node, TERM, all_keys, batch_of, command, created, delete, delete_at_most, delete_prefix, delete_span, entry, evict_up_to, get_span,
+    idempotency, member, payload, put, put_with_lease, put_with_prev, put_with_ttl, refusal, replay_of, txn_op_of, txn_with,
+};
 
 fn txn_of(ops: Vec<TxnOpBody>) -> Body {
-    let then = ops.into_iter().map(|body| TxnOp { body: Some(body) }).collect();
-    Body::Txn(Txn {
-        compare: Vec::new(),
-        then,
-        ..Txn::default()
-    })
+    Body::Txn(txn_with(ops))
 }
 
 fn lease_of(outcome: &CommandResult) -> u64 {
@@ -46,4 +44,9 @@ fn lease_of(outcome: &CommandResult) -> u64 {
         Ok(Success::LeaseGrant(LeaseGrantResult { id, .. })) => *id,
         other => panic!("no lease in {other:?}"),
     }
+}
+
+#[track_caller]
+fn assert_rejected(outcome: &CommandResult, error: CommandError) {
+    assert_eq!(refusal(outcome), Some(&error));
 }

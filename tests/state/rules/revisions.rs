@@ -16,7 +16,7 @@ fn an_empty_store_is_at_revision_1_and_each_request_that_changes_something_adds_
 fn commands_without_key_changes_keep_the_revision() {
     let mut node = Node::new();
     node.put(b"a", b"1");
-    assert_eq!(refusal(&node.run(delete(b"none"))), Some(&CommandError::NotFound));
+    assert_rejected(&node.run(delete(b"none")), CommandError::NotFound);
     node.run(delete_prefix(b"none"));
     node.run(txn_of(Vec::new()));
     node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id: 0 }));
@@ -38,12 +38,7 @@ fn version_counts_from_1_again_after_a_delete() {
 #[test]
 fn put_returns_the_previous_value_from_the_same_entry() {
     let mut node = Node::new();
-    let want_prev = |value: &[u8]| {
-        Body::Put(Put {
-            want_prev: true,
-            ..put(b"a", value)
-        })
-    };
+    let want_prev = |value: &[u8]| Body::Put(put_with_prev(b"a", value));
     let outcomes = node.apply(&payload(1, 1, 1, vec![command(1, want_prev(b"1")), command(2, want_prev(b"2"))]));
     let prev_of = |outcome: &CommandResult| match &outcome.result {
         Ok(Success::Put(PutResult { prev, .. })) => prev.as_ref().map(|kv| kv.value.clone()),
@@ -64,13 +59,10 @@ fn put_can_keep_the_value_or_lease_of_an_existing_key() {
     };
     for (keep_value, keep_lease) in [(true, false), (false, true)] {
         let missing = keep(b"", keep_value, keep_lease);
-        assert_eq!(refusal(&node.run(Body::Put(missing.clone()))), Some(&CommandError::NotFound));
-        assert_eq!(
-            refusal(&node.run(txn_of(vec![TxnOpBody::Put(missing)]))),
-            Some(&CommandError::NotFound)
-        );
+        assert_rejected(&node.run(Body::Put(missing.clone())), CommandError::NotFound);
+        assert_rejected(&node.run(txn_of(vec![TxnOpBody::Put(missing)])), CommandError::NotFound);
     }
-    node.run(Body::Put(Put { lease, ..put(b"a", b"1") }));
+    node.run(Body::Put(put_with_lease(b"a", b"1", lease)));
     let mut seen = |put: Put| {
         node.run(Body::Put(put));
         let kv = node.reader().get(b"a", None).unwrap().1.unwrap();

@@ -12,21 +12,15 @@ fn comparisons_see_the_initial_state_and_operations_see_earlier_operations() {
         target: 1,
         ..Compare::default()
     };
-    let get = metcd_core::state::command::TxnGet {
-        span: KeySpan::prefix(b""),
-        ..Default::default()
-    };
-    let all = DeleteRange {
-        span: KeySpan::prefix(b""),
-        ..DeleteRange::default()
-    };
+    let get = get_span(KeySpan::prefix(b""));
+    let all = delete_span(KeySpan::prefix(b""));
     let ops = [
         TxnOpBody::Put(put(b"b", b"2")),
         TxnOpBody::Get(get.clone()),
         TxnOpBody::Delete(all),
         TxnOpBody::Get(get),
     ];
-    let then = ops.into_iter().map(|body| TxnOp { body: Some(body) }).collect();
+    let then = ops.into_iter().map(txn_op_of).collect();
     let outcome = node.run(Body::Txn(Txn {
         compare: vec![compare],
         then,
@@ -55,12 +49,9 @@ fn txn_with_a_missing_lease_changes_nothing() {
     let mut node = Node::new();
     let outcome = node.run(txn_of(vec![
         TxnOpBody::Put(put(b"a", b"1")),
-        TxnOpBody::Put(Put {
-            lease: 99,
-            ..put(b"b", b"1")
-        }),
+        TxnOpBody::Put(put_with_lease(b"b", b"1", 99)),
     ]));
-    assert_eq!(refusal(&outcome), Some(&CommandError::LeaseNotFound { id: 99 }));
+    assert_rejected(&outcome, CommandError::LeaseNotFound { id: 99 });
     assert_eq!((node.value(b"a"), node.reader().revision()), (None, 1));
 }
 
@@ -71,10 +62,7 @@ fn first_failing_operation_decides_the_error_from_level_4() {
         revision: Some(99),
         ..Default::default()
     });
-    let no_lease = TxnOpBody::Put(Put {
-        lease: 99,
-        ..put(b"b", b"1")
-    });
+    let no_lease = TxnOpBody::Put(put_with_lease(b"b", b"1", 99));
     let no_key = TxnOpBody::Put(Put {
         keep_value: true,
         ..put(b"c", b"")
@@ -100,11 +88,7 @@ fn oversized_range_delete_changes_nothing() {
     let mut node = Node::new();
     node.put(b"a", b"1");
     node.put(b"b", b"1");
-    let too_many = DeleteRange {
-        span: KeySpan::prefix(b""),
-        max_keys: 1,
-        ..DeleteRange::default()
-    };
+    let too_many = delete_at_most(KeySpan::prefix(b""), 1);
     let expected = CommandError::RangeTooLarge { keys: 2, max: 1 };
     assert_eq!(refusal(&node.run(Body::DeleteRange(too_many.clone()))), Some(&expected));
     assert_eq!(refusal(&node.run(txn_of(vec![TxnOpBody::Delete(too_many)]))), Some(&expected));
@@ -145,10 +129,7 @@ fn txn_over_the_response_or_scan_limit_changes_nothing() {
     assert!(run(vec![get(true, false, 0), get(true, false, 0)]).is_ok());
     let three = vec![write(), get(true, false, 0), get(true, false, 0), get(true, false, 0)];
     assert_eq!(run(three), Err(CommandError::TooManyKeys { max: 4 }));
-    let deletes = TxnOpBody::Delete(DeleteRange {
-        span: KeySpan::prefix(b""),
-        ..DeleteRange::default()
-    });
+    let deletes = TxnOpBody::Delete(delete_span(KeySpan::prefix(b"")));
     assert_eq!(
         run(vec![get(true, false, 0), get(true, false, 0), deletes]),
         Err(CommandError::TooManyKeys { max: 4 })
@@ -165,13 +146,8 @@ fn nested_txn_is_evaluated_first_and_executed_in_order() {
         target: CompareTarget::Version as i32,
         ..Compare::default()
     };
-    let ops = |ops: Vec<TxnOpBody>| ops.into_iter().map(|body| TxnOp { body: Some(body) }).collect();
-    let all = || {
-        TxnOpBody::Get(TxnGet {
-            span: KeySpan::prefix(b""),
-            ..TxnGet::default()
-        })
-    };
+    let ops = |ops: Vec<TxnOpBody>| ops.into_iter().map(txn_op_of).collect();
+    let all = || TxnOpBody::Get(get_span(KeySpan::prefix(b"")));
     let inner = Txn {
         compare: vec![absent(b"a")],
         then: ops(vec![all(), TxnOpBody::Put(put(b"a", b"again")), TxnOpBody::Put(put(b"b", b"1"))]),
@@ -349,10 +325,7 @@ fn delete_and_put_return_previous_values() {
     };
     let rejected = node.run(Body::DeleteRange(small)).result;
     assert_eq!(rejected, Err(CommandError::ResponseTooLarge { max: 100 }));
-    let replace = Put {
-        want_prev: true,
-        ..put(b"a", b"3")
-    };
+    let replace = put_with_prev(b"a", b"3");
     let result = node
         .run(txn_of(vec![TxnOpBody::Put(replace), TxnOpBody::Delete(all.clone())]))
         .result;
@@ -378,13 +351,7 @@ fn delete_and_put_return_previous_values() {
 /// Members of the previous release accept these transactions, so the limits begin with level 4.
 #[test]
 fn limits_bound_the_time_for_which_a_txn_blocks_apply() {
-    let delete = |span| {
-        TxnOpBody::Delete(DeleteRange {
-            span,
-            max_keys: 3,
-            ..DeleteRange::default()
-        })
-    };
+    let delete = |span| TxnOpBody::Delete(delete_at_most(span, 3));
     let get = |prefix: &[u8], sort_by: SortBy| {
         TxnOpBody::Get(TxnGet {
             span: KeySpan::prefix(prefix),

@@ -2,7 +2,7 @@
 
 use metcd_core::state::{Record, facts, level};
 
-use super::members::{change, conf_state};
+use super::members::{addition, conf_state};
 use super::*;
 
 fn update(id: u64, edit: impl FnOnce(&mut MemberUpdate)) -> Body {
@@ -76,10 +76,7 @@ fn outdated_url_on_a_witness_does_not_reject_a_new_member() {
     let mut node = witness();
     // The peers have rejected this update, for example because its caller lost a permission.
     node.run(update(2, |update| update.peer_url = Some(member(4).peer_url)));
-    let add = MembershipChange {
-        add: vec![member(4)],
-        ..change()
-    };
+    let add = addition(member(4));
     assert_eq!(node.change(&add, conf_state(&[1, 2, 3], &[4], &[])), Ok(Success::Done));
 }
 

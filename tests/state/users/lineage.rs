@@ -55,10 +55,7 @@ fn deleting_an_administrator_revokes_the_tokens_issued_with_its_password() {
     let derived = issue(&mut node, alice_with(password), create_token("root"));
     issue(&mut node, CallerId { token: derived, ..ROOT }, create_token("root"));
     let independent = issue(&mut node, ALICE, create_token("root"));
-    let delete = DeleteNamed {
-        name: "alice".to_owned(),
-        conditions: None,
-    };
+    let delete = named("alice");
     done(&run_as(&mut node, ROOT, auth(AuthChange::DeleteUser(delete))));
     assert_eq!(token_ids(&node), [1, independent]);
 }

@@ -8,11 +8,7 @@ fn add_user(node: &mut Node, name: &str, roles: &[&str]) -> CallerId {
     done(&run_as(node, ROOT, put_user(name, roles)));
     let token = done(&run_as(node, ROOT, create_token(name))).token;
     // Each user has one token, so the IDs are equal.
-    CallerId {
-        user: token,
-        token,
-        is_local: false,
-    }
+    caller_id(token, token)
 }
 
 /// Sends commands with new idempotency keys until one is rejected. Returns the number of accepted commands.
@@ -54,10 +50,7 @@ fn idempotency_table_is_divided_among_users_from_level_3() {
             assert_eq!(callers.map(|caller| fill(&mut node, caller, 200, 0)), expected, "level {level}");
             node.state = State::open(node.store.clone()).unwrap();
             assert_eq!(callers.map(|caller| fill(&mut node, caller, 200, 0)), [0; 5], "after a restart");
-            node.run(Body::Evict(Evict {
-                up_to_stamp: u64::MAX,
-                term: TERM,
-            }));
+            node.run(Body::Evict(evict_up_to(u64::MAX, TERM)));
         }
     }
 }
@@ -76,14 +69,7 @@ fn lease_count_follows_grants_revocations_expiry_and_restarts() {
     for id in [0, 7, 7, 8] {
         run_as(&mut node, ALICE, Body::LeaseGrant(LeaseGrant { ttl_ms: 1000, id }));
     }
-    assert!(created(&run_as(
-        &mut node,
-        ALICE,
-        Body::Put(Put {
-            ttl_ms: 1000,
-            ..put(b"a/1", b"")
-        })
-    )));
+    assert!(created(&run_as(&mut node, ALICE, Body::Put(put_with_ttl(b"a/1", b"", 1000)))));
     assert_eq!([ALICE, ROOT].map(|caller| node.reader().leases_of(caller.user)), [3, 0]);
     node.state = State::open(node.store.clone()).unwrap();
     run_as(&mut node, ALICE, delete(b"a/1"));

@@ -16,8 +16,7 @@ fn rule_2_no_append_is_acknowledged_before_it_is_durable() {
     let (last, committed) = (cluster.view(1).last_index, cluster.view(1).commit_index);
     assert!(committed < last, "no follower has synced the entry");
 
-    cluster.member(2).holds_syncs = false;
-    cluster.settle();
+    cluster.release_syncs(2);
     let acknowledged = cluster
         .sent_by(2, MessageType::MsgAppendResponse)
         .iter()
@@ -48,8 +47,7 @@ fn rule_2_no_vote_is_sent_before_it_is_durable() {
     );
     assert!(!cluster.member(1).core.is_leader());
 
-    cluster.member(3).holds_syncs = false;
-    cluster.settle();
+    cluster.release_syncs(3);
     assert!(!cluster.sent_by(3, MessageType::MsgRequestVoteResponse).is_empty());
     assert!(cluster.member(1).core.is_leader());
 }

@@ -252,6 +252,12 @@ impl Cluster {
         }
     }
 
+    /// Lets the held syncs of a member complete, and processes their effects.
+    pub fn release_syncs(&mut self, id: u64) {
+        self.member(id).holds_syncs = false;
+        self.settle();
+    }
+
     pub fn heal(&mut self) {
         self.cut.clear();
     }

@@ -134,8 +134,7 @@ fn removal_takes_effect_only_after_its_commit_is_durable() {
     cluster.settle();
     assert_eq!(cluster.view(1).voters, [1, 2], "not applied before the commit index is durable");
     assert!(cluster.member(1).unapplied.is_empty());
-    cluster.member(1).holds_syncs = false;
-    cluster.settle();
+    cluster.release_syncs(1);
     assert_eq!(cluster.view(1).voters, [1]);
     let change = cluster.view(1).commit_index;
     assert!(cluster.member(1).disk.hard_state.commit >= change, "the commit index is durable");
@@ -158,8 +157,7 @@ fn an_acknowledgement_that_covers_a_change_waits_for_the_disk() {
         cluster.view(1).leaving.contains(&4),
         "the commit is durable on only one of three voters"
     );
-    cluster.member(2).holds_syncs = false;
-    cluster.settle();
+    cluster.release_syncs(2);
     cluster.tick(2);
     assert!(tells(&cluster));
     assert!(cluster.view(1).leaving.is_empty());
@@ -186,8 +184,7 @@ fn removed_member_still_votes_for_peers_that_missed_the_commit() {
     cluster.member(2).holds_syncs = true;
     cluster.change(1, &removal(4)).expect("the leader accepts the change");
     cluster.cut_one_way(1, 2);
-    cluster.member(2).holds_syncs = false;
-    cluster.settle();
+    cluster.release_syncs(2);
     assert_eq!(
         cluster.view(1).voters,
         [1, 2, 3],

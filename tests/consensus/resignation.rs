@@ -163,8 +163,7 @@ fn leader_with_a_store_on_a_slow_disk_resigns_although_another_disk_hangs() {
     for _ in 0..10 {
         cluster.member(1).holds_syncs = true;
         changes_leader(&mut cluster, 2, 1);
-        cluster.member(1).holds_syncs = false;
-        cluster.settle();
+        cluster.release_syncs(1);
     }
     assert_ne!(cluster.view(2).leader, Some(1));
 }

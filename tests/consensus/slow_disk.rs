@@ -63,8 +63,7 @@ fn rule_22_configuration_change_and_later_entries_wait_for_the_local_sync() {
     cluster.tick(1);
     assert_eq!(applied(&mut cluster, 1), [2, 3, 4]);
     assert_eq!(applied(&mut cluster, 2), [2]);
-    cluster.member(2).holds_syncs = false;
-    cluster.settle();
+    cluster.release_syncs(2);
     assert_eq!(applied(&mut cluster, 2), [2, 3, 4]);
 }
 
@@ -92,8 +91,7 @@ fn transfer_succeeds_if_the_successor_syncs_its_entries_and_its_vote_slowly() {
     let mut cluster = with_successor_that_has_just_caught_up();
     let write = cluster.propose(1);
     cluster.tick(ELECTION_TICKS - 3);
-    cluster.member(2).holds_syncs = false;
-    cluster.settle();
+    cluster.release_syncs(2);
     assert!(cluster.member(2).core.is_leader());
     cluster.tick(2);
     assert!(!cluster.member(1).callers.contains_key(&write), "the waiting write is applied");

@@ -181,13 +181,18 @@ impl World {
         self.ask(client, intent, request, timeout);
     }
 
-    /// Sends one put from a new client to the member in `slot`, and returns the client. No other operation uses the key.
-    pub fn probe(&mut self, slot: usize, timeout: Micros) -> usize {
-        let client = self.clients.len();
+    /// Adds a client for one request, and returns it.
+    fn add_probe(&mut self) -> usize {
         self.clients.push(Client {
             is_probe: true,
             ..Client::default()
         });
+        self.clients.len() - 1
+    }
+
+    /// Sends one put from a new client to the member in `slot`, and returns the client. No other operation uses the key.
+    pub fn probe(&mut self, slot: usize, timeout: Micros) -> usize {
+        let client = self.add_probe();
         let key = format!("p{client}");
         let (intent, request) = self.choose_put(key, Expect::Anything, None);
         self.ask_member(client, slot, intent, request, timeout);
@@ -204,10 +209,15 @@ impl World {
             Request::Write(command, _) => Request::Write(command, timeout),
             other => other,
         };
-        let floor = self.oracle.floor();
         self.trace(|| format!("c{client} sends to n{}: {intent:?}", slot + 1));
-        let call = self.call(client, slot, request.clone(), timeout);
+        self.begin_call(client, slot, intent, request, timeout);
         self.stats.operations += 1;
+    }
+
+    /// Sends a request, and records what the oracles need to judge its response.
+    fn begin_call(&mut self, client: usize, slot: usize, intent: Intent, request: Request, timeout: Micros) {
+        let floor = self.oracle.floor();
+        let call = self.call(client, slot, request.clone(), timeout);
         self.clients[client].pending = Some(Pending {
             call,
             intent,
@@ -253,18 +263,7 @@ impl World {
                     (Intent::Read { key: key.clone() }, KeySpan::single(key.as_bytes()))
                 };
                 let request = read(span, true, 0);
-                let floor = self.oracle.floor();
-                let call = self.call(client, slot, request.clone(), 20 * SECOND);
-                self.clients[client].pending = Some(Pending {
-                    call,
-                    intent,
-                    request,
-                    asked: self.now,
-                    floor,
-                    slot,
-                    elections: self.oracle.raft.elections(),
-                    is_retried: false,
-                });
+                self.begin_call(client, slot, intent, request, 20 * SECOND);
             }
         }
     }
@@ -652,12 +651,16 @@ fn conditions(expect: Expect, revision: Option<u64>) -> Option<Conditions> {
     Some(conditions)
 }
 
-fn put_op(key: &str, text: String) -> TxnOp {
-    let put = Put {
-        key: Bytes::copy_from_slice(key.as_bytes()),
-        value: text.into(),
+pub fn plain_put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Put {
+    Put {
+        key: key.into(),
+        value: value.into(),
         ..Put::default()
-    };
+    }
+}
+
+fn put_op(key: &str, text: String) -> TxnOp {
+    let put = plain_put(key.to_owned(), text);
     TxnOp {
         body: Some(TxnOpBody::Put(put)),
     }

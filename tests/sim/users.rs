@@ -7,11 +7,12 @@ use metcd_core::state::auth::command::{
     AuthChange, AuthCommand, CallerId, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,
 };
 use metcd_core::state::auth::{AuthError, hash_of};
-use metcd_core::state::command::{Body, Command, Conditions, KeySpan, Put};
+use metcd_core::state::command::{Body, Command, Conditions, KeySpan};
 use metcd_core::state::level::THIRD;
 use metcd_core::state::outcome::{CommandError, CommandResult, Success};
 
 use crate::calls::{Answer, Request};
+use crate::clients::plain_put;
 use crate::plan::{MS, SECOND};
 use crate::world::{Event, World};
 
@@ -206,11 +207,7 @@ impl World {
                 token: self.users.tokens[1],
                 is_local: false,
             };
-            let put = Put {
-                key: "guest".into(),
-                value: format!("g:{}", self.now).into(),
-                ..Put::default()
-            };
+            let put = plain_put("guest", format!("g:{}", self.now));
             self.users.guest_asks = self.ask_as(GUEST, caller, Body::Put(put));
         }
     }

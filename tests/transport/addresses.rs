@@ -6,7 +6,6 @@ use metcd_harness::nowhere;
 use metcd_server::tls::Security;
 use metcd_server::transport::{Identity, Peer, Transport};
 use raft::eraftpb::MessageType;
-use tokio::net::TcpListener;
 
 use crate::harness::*;
 
@@ -49,11 +48,7 @@ async fn first_append_after_an_address_change_is_accepted() {
 #[tokio::test]
 async fn peer_is_found_at_its_configured_or_advertised_address() {
     let limits = long_timeouts;
-    let nowhere = Peer {
-        id: 2,
-        url: nowhere(),
-        boot: 0,
-    };
+    let nowhere = peer_at(2, nowhere());
     let beat = || vec![message(MessageType::MsgHeartbeat, 1, 2, 0)];
     let node = Node::start(2).await;
     let (listed, _) = transport(1, limits(), vec![]);
@@ -69,12 +64,7 @@ async fn peer_is_found_at_its_configured_or_advertised_address() {
     // Another member listens at the old address. The moved peer advertises its new address in every request.
     let (other, moved) = (Node::start(3).await, Node::start(2).await);
     let (told, _) = transport(1, limits(), vec![Peer { id: 2, ..other.peer() }]);
-    let own = Node::answering(
-        TcpListener::bind("127.0.0.1:0").await.expect("bind"),
-        1,
-        limits(),
-        Some(told.clone()),
-    );
+    let own = Node::answering(listen().await, 1, limits(), Some(told.clone()));
     let speaker = Transport::start(
         Identity {
             peer_url: moved.url().as_str().into(),

@@ -58,7 +58,7 @@ async fn results_carry_raft_responses_and_a_blocked_return_path() {
     let node = Node::answering(listener, 2, long_timeouts(), Some(back.clone()));
     let (there, events) = transport(1, long_timeouts(), vec![node.peer()]);
     let url = nowhere();
-    back.set_peers(vec![Peer { id: 1, url, boot: 0 }]);
+    back.set_peers(vec![peer_at(1, url)]);
     back.send(vec![message(MessageType::MsgPropose, 2, 1, 0)]);
     let single_batches = || there.metrics()[0].append.posts - duplex_batches(&there);
     let mut start = (0, 0, 0);

@@ -199,10 +199,18 @@ pub fn identity(id: u64) -> Identity {
     }
 }
 
+pub fn peer_at(id: u64, url: String) -> Peer {
+    Peer { id, url, boot: 0 }
+}
+
+/// Listens on a free loopback port.
+pub async fn listen() -> TcpListener {
+    TcpListener::bind("127.0.0.1:0").await.expect("bind")
+}
+
 impl Node {
     pub async fn start(id: u64) -> Node {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-        Node::start_at(listener, id, long_timeouts())
+        Node::start_at(listen().await, id, long_timeouts())
     }
 
     pub fn start_at(listener: TcpListener, id: u64, limits: TransportLimits) -> Node {
@@ -245,11 +253,7 @@ impl Node {
     }
 
     pub fn peer(&self) -> Peer {
-        Peer {
-            id: self.recorder.id,
-            url: self.url(),
-            boot: 0,
-        }
+        peer_at(self.recorder.id, self.url())
     }
 
     /// Stops the listener and frees its port.
@@ -321,6 +325,17 @@ pub enum Ending {
     Whole,
     Corrupt,
     Failure,
+}
+
+impl Chunks {
+    /// Returns a valid snapshot of `count` chunks with `size` bytes each.
+    pub fn whole(count: usize, size: usize) -> Chunks {
+        Chunks {
+            left: count,
+            size,
+            then: Ending::Whole,
+        }
+    }
 }
 
 impl SnapshotSource for Chunks {

@@ -96,14 +96,7 @@ async fn rule_8_corrupted_calls_tables_and_snapshot_messages_fail() {
     corrupt("context");
     let mut message = snapshot_message(1, 2, 5);
     message.context = "context".into();
-    link.transport.send_snapshot(
-        message,
-        Box::new(Chunks {
-            left: 0,
-            size: 0,
-            then: Ending::Whole,
-        }),
-    );
+    link.transport.send_snapshot(message, Box::new(Chunks::whole(0, 0)));
     eventually("the report", || !link.events.snapshots.lock().is_empty()).await;
     assert_eq!(*link.events.snapshots.lock(), [(2, false)]);
 }
@@ -161,7 +154,7 @@ async fn append_in_flight_delays_no_heartbeat_or_renewal() {
 #[tokio::test]
 async fn entries_that_are_dropped_during_a_backoff_are_reported_as_lost() {
     let url = nowhere();
-    let (transport, events) = transport(1, long_timeouts(), vec![Peer { id: 2, url, boot: 0 }]);
+    let (transport, events) = transport(1, long_timeouts(), vec![peer_at(2, url)]);
     // The streams cannot run between the two counts, because this test has one thread.
     eventually("a report", || {
         let before = events.unreachable_count(2);

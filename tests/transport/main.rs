@@ -151,9 +151,9 @@ async fn a_full_receiver_makes_its_sender_report_it_unreachable() {
 
 /// Simulates a paused process, which accepts connections but does not read.
 async fn stopped_peer() -> (TcpListener, Peer) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+    let listener = listen().await;
     let url = format!("http://{}", listener.local_addr().expect("address"));
-    (listener, Peer { id: 2, url, boot: 0 })
+    (listener, peer_at(2, url))
 }
 
 #[tokio::test]
@@ -276,7 +276,7 @@ fn encoded(message: &Message) -> Vec<u8> {
 
 #[tokio::test]
 async fn rule_27_malformed_forged_and_oversized_bodies_are_rejected() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+    let listener = listen().await;
     let node = Node::start_at(
         listener,
         2,
@@ -321,9 +321,9 @@ async fn rule_27_malformed_forged_and_oversized_bodies_are_rejected() {
 /// Rule 17: Raft treats a duplicate ReadIndex request as a new read, so the transport must not retry.
 #[tokio::test]
 async fn rule_17_transport_never_resends_a_message() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+    let listener = listen().await;
     let url = format!("http://{}", listener.local_addr().expect("address"));
-    let (transport, events) = transport(1, long_timeouts(), vec![Peer { id: 2, url, boot: 0 }]);
+    let (transport, events) = transport(1, long_timeouts(), vec![peer_at(2, url)]);
     let received = std::sync::Arc::new(parking_lot::Mutex::new(Vec::new()));
     let kept = received.clone();
     tokio::spawn(async move {
@@ -387,7 +387,7 @@ async fn client_at_the_peer_port_gets_a_hint_and_not_applied() {
 #[tokio::test]
 async fn redirects_are_not_followed() {
     let elsewhere = Node::start(2).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
+    let listener = listen().await;
     let url = format!("http://{}", listener.local_addr().expect("address"));
     let target = elsewhere.url();
     tokio::spawn(async move {
@@ -400,7 +400,7 @@ async fn redirects_are_not_followed() {
             let _ = stream.write_all(answer.as_bytes()).await;
         }
     });
-    let (transport, events) = transport(1, long_timeouts(), vec![Peer { id: 2, url, boot: 0 }]);
+    let (transport, events) = transport(1, long_timeouts(), vec![peer_at(2, url)]);
     transport.send(vec![append(1, 2, 1, 10)]);
     eventually("the failure to be reported", || events.unreachable_count(2) > 0).await;
     assert!(elsewhere.recorder.stepped.lock().is_empty());
@@ -437,11 +437,7 @@ async fn relayed_requests_return_a_result_or_time_out() {
         Err(LeaderError::NoLeader),
         "the request was not started"
     );
-    transport.set_peers(vec![Peer {
-        id: 2,
-        url: nowhere(),
-        boot: 0,
-    }]);
+    transport.set_peers(vec![peer_at(2, nowhere())]);
     assert_eq!(
         transport.call(2, &LeaderRequest::Progress, TIMEOUT).await,
         Err(LeaderError::NoLeader),

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use axum::Router;
 use axum::routing::post;
-use metcd_server::transport::{MEMBER_REMOVED, Peer, PeerRejection};
+use metcd_server::transport::{MEMBER_REMOVED, PeerRejection};
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 
@@ -55,7 +55,7 @@ async fn messages_in_a_response_are_dropped() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(axum::serve(listener, Router::new().route("/raft", post(respond))).into_future());
-    let (transport, events) = transport(1, long_timeouts(), vec![Peer { id: 2, url, boot: 0 }]);
+    let (transport, events) = transport(1, long_timeouts(), vec![peer_at(2, url)]);
     transport.send(vec![message(MessageType::MsgHeartbeat, 1, 2, 1)]);
     eventually("the first response", || transport.metrics()[0].received_bytes > 0).await;
     transport.send(vec![message(MessageType::MsgHeartbeat, 1, 2, 2)]);

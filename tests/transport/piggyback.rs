@@ -1,27 +1,28 @@
 //! Raft responses travel in HTTP responses, so they arrive even if the return path is blocked.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use metcd_harness::{free_ports, nowhere};
-use metcd_server::transport::Peer;
+use metcd_server::transport::Transport;
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 
 use crate::harness::*;
 
+/// Returns the transport of member 1 and its events, then member 2 and its transport, which has the identity `back_id`.
+async fn pair(back_id: u64) -> (Transport, Arc<Events>, Node, Transport) {
+    let (back, _) = transport(back_id, long_timeouts(), vec![]);
+    let node = Node::answering(listen().await, 2, long_timeouts(), Some(back.clone()));
+    let (there, events) = transport(1, long_timeouts(), vec![node.peer()]);
+    (there, events, node, back)
+}
+
 #[tokio::test]
 async fn raft_responses_are_piggybacked() {
-    let limits = long_timeouts;
-    let (back, _) = transport(2, limits(), vec![]);
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-    let node = Node::answering(listener, 2, limits(), Some(back.clone()));
-    let (there, events) = transport(1, limits(), vec![node.peer()]);
+    let (there, events, node, back) = pair(2).await;
     // The return address is unused, so only piggybacked messages can arrive.
-    back.set_peers(vec![Peer {
-        id: 1,
-        url: nowhere(),
-        boot: 0,
-    }]);
+    back.set_peers(vec![peer_at(1, nowhere())]);
     let acknowledgement = message(MessageType::MsgAppendResponse, 2, 1, 5);
     // Repeat, because a response is delayed only briefly.
     eventually("a piggybacked acknowledgement", || {
@@ -35,17 +36,9 @@ async fn raft_responses_are_piggybacked() {
 
 #[tokio::test]
 async fn peer_reports_a_blocked_return_path_until_it_recovers() {
-    let limits = long_timeouts;
-    let (back, _) = transport(2, limits(), vec![]);
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-    let node = Node::answering(listener, 2, limits(), Some(back.clone()));
-    let (there, events) = transport(1, limits(), vec![node.peer()]);
+    let (there, events, node, back) = pair(2).await;
     let [way_back] = free_ports();
-    back.set_peers(vec![Peer {
-        id: 1,
-        url: format!("http://127.0.0.1:{way_back}"),
-        boot: 0,
-    }]);
+    back.set_peers(vec![peer_at(1, format!("http://127.0.0.1:{way_back}"))]);
     let beat = || vec![message(MessageType::MsgHeartbeat, 1, 2, 0)];
     there.send(beat());
     eventually("the first", || node.recorder.stepped.lock().len() == 1).await;
@@ -63,7 +56,7 @@ async fn peer_reports_a_blocked_return_path_until_it_recovers() {
 
     // A probe detects that the return path works again.
     let listener = TcpListener::bind(("127.0.0.1", way_back)).await.expect("bind");
-    let _there = Node::answering(listener, 1, limits(), None);
+    let _there = Node::answering(listener, 1, long_timeouts(), None);
     eventually("the stream to be up", || !back.metrics()[0].append.down).await;
     eventually("the recovery to be reported", || {
         there.send(beat());
@@ -74,17 +67,9 @@ async fn peer_reports_a_blocked_return_path_until_it_recovers() {
 
 #[tokio::test]
 async fn rule_27_piggybacked_messages_need_the_correct_sender_receiver_and_cluster() {
-    let limits = long_timeouts;
     // Member 2 responds with messages that claim to be from member 3.
-    let (back, _) = transport(3, limits(), vec![]);
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-    let node = Node::answering(listener, 2, limits(), Some(back.clone()));
-    let (there, events) = transport(1, limits(), vec![node.peer()]);
-    back.set_peers(vec![Peer {
-        id: 1,
-        url: nowhere(),
-        boot: 0,
-    }]);
+    let (there, events, node, back) = pair(3).await;
+    back.set_peers(vec![peer_at(1, nowhere())]);
     let rides = || back.metrics()[0].control.rides;
     // Repeat, because a response is delayed only briefly.
     eventually("an invalid message to be piggybacked", || {
@@ -105,16 +90,8 @@ async fn rule_27_piggybacked_messages_need_the_correct_sender_receiver_and_clust
 
 #[tokio::test]
 async fn rule_24_heartbeats_are_never_piggybacked() {
-    let limits = long_timeouts;
-    let (back, _) = transport(2, limits(), vec![]);
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-    let node = Node::answering(listener, 2, limits(), Some(back.clone()));
-    let (there, events) = transport(1, limits(), vec![node.peer()]);
-    back.set_peers(vec![Peer {
-        id: 1,
-        url: nowhere(),
-        boot: 0,
-    }]);
+    let (there, events, _node, back) = pair(2).await;
+    back.set_peers(vec![peer_at(1, nowhere())]);
     let mut is_beat_next = true;
     eventually("piggybacked responses and failed heartbeats", || {
         there.send(vec![append(1, 2, 4, 10)]);
@@ -138,16 +115,8 @@ async fn rule_24_heartbeats_are_never_piggybacked() {
 /// Otherwise a candidate with a wrong peer URL would get no votes, and the URL could not be corrected.
 #[tokio::test]
 async fn responses_are_piggybacked_to_an_unreachable_peer() {
-    let limits = long_timeouts;
-    let (back, _) = transport(2, limits(), vec![]);
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-    let node = Node::answering(listener, 2, limits(), Some(back.clone()));
-    let (there, events) = transport(1, limits(), vec![node.peer()]);
-    back.set_peers(vec![Peer {
-        id: 1,
-        url: nowhere(),
-        boot: 0,
-    }]);
+    let (there, events, node, back) = pair(2).await;
+    back.set_peers(vec![peer_at(1, nowhere())]);
     back.send(vec![message(MessageType::MsgHeartbeatResponse, 2, 1, 0)]);
     eventually("the stream to be down", || back.metrics()[0].control.down).await;
     // Messages are dropped while no response is pending, which Raft tolerates.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use metcd_server::listener::Acceptor;
 use metcd_server::tls::{Gauge, PeerKeys, PeerSecret, Security};
-use metcd_server::transport::Peer;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -53,7 +52,7 @@ async fn peer_tls_rejects_wrong_secrets_plaintext_and_replays() {
             to.write_all(&buffer[..length]).await.unwrap();
         }
     });
-    let peer = Peer { id: 2, url, boot: 0 };
+    let peer = peer_at(2, url);
     let (transport, _) = transport_over(1, security(&keys_of_members, None), vec![peer]);
     transport.send(vec![append(1, 2, 7, 10)]);
     eventually("the message", || node.recorder.indexes() == [7]).await;
@@ -91,13 +90,7 @@ async fn plaintext_is_used_only_if_allowed() {
                 .await;
         }
     });
-    let peer = || {
-        vec![Peer {
-            id: 2,
-            url: url.clone(),
-            boot: 0,
-        }]
-    };
+    let peer = || vec![peer_at(2, url.clone())];
     let (strict, events) = transport_over(1, security(&keys(), None), peer());
     for index in 0.. {
         strict.send(vec![append(1, 2, index, 10)]);

@@ -9,23 +9,23 @@ use metcd_core::sender::TransportLimits;
 use metcd_server::transport::SnapshotSource;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpListener,
+    net::TcpStream,
 };
 
 use crate::{encoded, harness::*, stopped_peer};
+
+fn with_idle_timeout(snapshot_idle_timeout: Duration) -> TransportLimits {
+    TransportLimits {
+        snapshot_idle_timeout,
+        ..long_timeouts()
+    }
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_arrives_complete_and_is_reported_once() {
     let node = Node::start(2).await;
     let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
-    transport.send_snapshot(
-        snapshot_message(1, 2, 77),
-        Box::new(Chunks {
-            left: 40,
-            size: 100_000,
-            then: Ending::Whole,
-        }),
-    );
+    transport.send_snapshot(snapshot_message(1, 2, 77), Box::new(Chunks::whole(40, 100_000)));
     eventually("reported", || !events.snapshots.lock().is_empty()).await;
     assert_eq!(*events.snapshots.lock(), [(2, true)]);
     let received = node.recorder.snapshots.lock();
@@ -54,14 +54,7 @@ async fn rule_28_failed_snapshot_is_reported_once_and_leaves_no_file() {
         eventually("cleaned up", || node.recorder.files() == 0).await;
     }
     // The receiver is unknown.
-    transport.send_snapshot(
-        snapshot_message(1, 9, 5),
-        Box::new(Chunks {
-            left: 1,
-            size: 1,
-            then: Ending::Whole,
-        }),
-    );
+    transport.send_snapshot(snapshot_message(1, 9, 5), Box::new(Chunks::whole(1, 1)));
     assert_eq!(*events.snapshots.lock(), [(2, false), (2, false), (9, false)]);
     assert!(node.recorder.snapshots.lock().is_empty());
 }
@@ -71,33 +64,16 @@ async fn rule_28_a_snapshot_that_cannot_be_stored_is_reported() {
     let node = Node::start(2).await;
     std::fs::remove_dir(node.recorder.directory.path()).expect("empty");
     let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
-    transport.send_snapshot(
-        snapshot_message(1, 2, 5),
-        Box::new(Chunks {
-            left: 20,
-            size: 50_000,
-            then: Ending::Whole,
-        }),
-    );
+    transport.send_snapshot(snapshot_message(1, 2, 5), Box::new(Chunks::whole(20, 50_000)));
     eventually("reported", || *events.snapshots.lock() == [(2, false)]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_28_snapshot_to_a_paused_peer_times_out() {
     let (_listener, peer) = stopped_peer().await;
-    let limits = TransportLimits {
-        snapshot_idle_timeout: Duration::from_millis(200),
-        ..long_timeouts()
-    };
+    let limits = with_idle_timeout(Duration::from_millis(200));
     let (transport, events) = transport(1, limits, vec![peer]);
-    transport.send_snapshot(
-        snapshot_message(1, 2, 5),
-        Box::new(Chunks {
-            left: 10_000,
-            size: 100_000,
-            then: Ending::Whole,
-        }),
-    );
+    transport.send_snapshot(snapshot_message(1, 2, 5), Box::new(Chunks::whole(10_000, 100_000)));
     eventually("the transfer to fail", || *events.snapshots.lock() == [(2, false)]).await;
 }
 
@@ -106,44 +82,32 @@ async fn rule_28_a_second_snapshot_at_the_same_time_fails_at_once() {
     let (_listener, peer) = stopped_peer().await;
     let (transport, events) = transport(1, long_timeouts(), vec![peer]);
     for (index, failed) in [(5, 0), (6, 1)] {
-        let chunks = Chunks {
-            left: 10_000,
-            size: 100_000,
-            then: Ending::Whole,
-        };
+        let chunks = Chunks::whole(10_000, 100_000);
         transport.send_snapshot(snapshot_message(1, 2, index), Box::new(chunks));
         assert_eq!(*events.snapshots.lock(), vec![(2, false); failed]);
     }
 }
 
-fn long_request() -> String {
+/// Sends the start of a long snapshot, and keeps the connection open.
+async fn send_half(node: &Node, head: &[u8]) -> TcpStream {
     let (header, checksum) = crate::from_1_to_2();
-    format!(
+    let request = format!(
         "POST /raft/snapshot HTTP/1.1\r\nhost: a\r\nmetcd-peer: {header}\r\nmetcd-header-checksum: {checksum}\r\n\
          content-length: 1000000\r\n\r\n"
-    )
+    );
+    let mut stream = TcpStream::connect(node.address).await.expect("connect");
+    let half = [request.as_bytes(), head, b"half of it"].concat();
+    stream.write_all(&half).await.expect("sent");
+    stream
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_28_aborted_snapshot_leaves_no_file() {
     let node = Node::start(2).await;
     let head = encoded(&snapshot_message(1, 2, 5));
-    let mut stream = tokio::net::TcpStream::connect(node.address).await.expect("connect");
-    let request = long_request();
-    stream
-        .write_all(&[request.as_bytes(), &head, b"half of it"].concat())
-        .await
-        .expect("sent");
+    let stream = send_half(&node, &head).await;
     eventually("a file", || node.recorder.files() == 1).await;
-    let client = crate::harness::client();
-    let (header, checksum) = crate::from_1_to_2();
-    let second = client
-        .post(format!("{}/raft/snapshot", node.url()))
-        .header("metcd-peer", header)
-        .header("metcd-header-checksum", checksum)
-        .body(head)
-        .send();
-    assert_eq!(in_time(second).await.expect("a response").status(), 429, "one at a time");
+    assert_eq!(crate::post_raw(&node, "/raft/snapshot", head).await, 429, "one at a time");
     drop(stream);
     eventually("cleaned up", || node.recorder.files() == 0).await;
     assert!(node.recorder.snapshots.lock().is_empty());
@@ -151,19 +115,10 @@ async fn rule_28_aborted_snapshot_leaves_no_file() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_28_stalled_sender_blocks_the_receiver_only_until_the_timeout() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-    let limits = TransportLimits {
-        snapshot_idle_timeout: Duration::from_millis(200),
-        ..long_timeouts()
-    };
+    let listener = listen().await;
+    let limits = with_idle_timeout(Duration::from_millis(200));
     let node = Node::start_at(listener, 2, limits);
-    let mut stream = tokio::net::TcpStream::connect(node.address).await.expect("connect");
-    let request = long_request();
-    let head = encoded(&snapshot_message(1, 2, 5));
-    stream
-        .write_all(&[request.as_bytes(), &head, b"half of it"].concat())
-        .await
-        .expect("sent");
+    let mut stream = send_half(&node, &encoded(&snapshot_message(1, 2, 5))).await;
     // The file exists too briefly to wait for it.
     let mut response = [0; 12];
     in_time(stream.read_exact(&mut response)).await.expect("a response");
@@ -175,11 +130,7 @@ async fn rule_28_stalled_sender_blocks_the_receiver_only_until_the_timeout() {
         let reported = events.snapshots.lock().clone();
         // Retry like a leader, because this transfer can also stall on a slow machine.
         if reported.len() == sent && !reported.contains(&(2, true)) {
-            let chunks = Chunks {
-                left: 3,
-                size: 1000,
-                then: Ending::Whole,
-            };
+            let chunks = Chunks::whole(3, 1000);
             transport.send_snapshot(snapshot_message(1, 2, 6), Box::new(chunks));
             sent += 1;
         }
@@ -203,10 +154,7 @@ impl SnapshotSource for Counted {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_28_paused_receiver_applies_backpressure_to_the_source() {
     let (_listener, peer) = stopped_peer().await;
-    let limits = TransportLimits {
-        snapshot_idle_timeout: Duration::from_millis(500),
-        ..long_timeouts()
-    };
+    let limits = with_idle_timeout(Duration::from_millis(500));
     let (transport, events) = transport(1, limits, vec![peer]);
     let read = std::sync::Arc::new(AtomicUsize::new(0));
     transport.send_snapshot(snapshot_message(1, 2, 5), Box::new(Counted(read.clone())));

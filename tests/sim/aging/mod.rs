@@ -13,6 +13,7 @@ use metcd_core::state::outcome::Success;
 
 use self::cluster::{Cluster, Settings};
 use self::oracle::{Item, Oracle};
+use crate::clients::plain_put;
 use crate::node::start::write_snapshot;
 use crate::rng::Rng;
 
@@ -62,11 +63,7 @@ impl Run {
         let key = format!("k{}", self.rng.range(0, KEYS)).into();
         let body = match self.rng.chance(200) {
             true => Body::Delete(Delete { key, ..Delete::default() }),
-            false => Body::Put(Put {
-                key,
-                value: vec![0; self.rng.range(0, 100) as usize].into(),
-                ..Put::default()
-            }),
+            false => Body::Put(plain_put(key, vec![0; self.rng.range(0, 100) as usize])),
         };
         let written = self.cluster.write(&command(body));
         if is_checked && written.result.is_ok() {

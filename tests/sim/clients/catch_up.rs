@@ -5,12 +5,13 @@ use std::ops::Range;
 use metcd_core::consensus::Role;
 use metcd_core::replica::Event;
 use metcd_core::replica::reconcile::sound_successor;
-use metcd_core::state::command::{Body, Put};
+use metcd_core::state::command::Body;
 use metcd_harness::noise;
 
-use super::{Client, Intent, write};
+use super::round_trips::without_faults;
+use super::{Intent, plain_put, write};
 use crate::machine::{Rates, time_for};
-use crate::plan::{MS, Micros, Plan, Proxies, SECOND, Settings};
+use crate::plan::{MS, Micros, Plan, Proxies, SECOND};
 use crate::rng::Rng;
 use crate::world::World;
 
@@ -43,10 +44,7 @@ impl Absence {
     }
 
     fn among(seed: u64, initial_members: u64, has_witness: bool) -> Absence {
-        let settings = Settings {
-            faults_until: 0,
-            ..Settings::new(seed)
-        };
+        let settings = without_faults(seed);
         let mut rng = Rng::new(seed);
         let delay = [200, 2 * MS, 25 * MS][rng.range(0, 3) as usize];
         let plan = Plan {
@@ -91,24 +89,15 @@ impl Absence {
     }
 
     fn pass(&mut self, time: Micros) {
-        self.world.run_until(self.world.now + time);
-        assert_eq!(self.world.violation, None);
+        self.world.pass(time);
     }
 
     /// Sends a put to the leader, and returns its client.
     fn put(&mut self) -> usize {
-        let client = self.world.clients.len();
-        self.world.clients.push(Client {
-            is_probe: true,
-            ..Client::default()
-        });
+        let client = self.world.add_probe();
         let key = "large".to_owned();
         let text = format!("{client} {}", self.value);
-        let request = write(Body::Put(Put {
-            key: key.clone().into(),
-            value: text.clone().into(),
-            ..Put::default()
-        }));
+        let request = write(Body::Put(plain_put(key.clone(), text.clone())));
         // No read checks this key, as with a leased one.
         let intent = Intent::PutLeased { key, text };
         self.world.ask_member(client, self.leader, intent, request, 600 * SECOND);

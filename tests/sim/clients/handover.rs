@@ -7,11 +7,12 @@ use metcd_core::replica::{LeaderRequest, NewMember};
 use metcd_core::state::command::{Body, LeaseGrant};
 
 use super::catch_up::{Absence, after_return};
-use super::{Client, Intent, write};
+use super::round_trips::without_faults;
+use super::{Intent, write};
 use crate::calls::Request;
 use crate::machine::Rates;
 use crate::node::peer_url;
-use crate::plan::{ELECTION_TICKS, MS, Micros, Plan, SECOND, Settings, TICK};
+use crate::plan::{ELECTION_TICKS, MS, Micros, Plan, SECOND, TICK};
 use crate::rng::Rng;
 use crate::world::{Event, World};
 
@@ -24,17 +25,14 @@ const SLACK: Micros = 700 * MS;
 const REQUEST_INTERVAL: Micros = 50 * MS;
 
 impl World {
-    fn pass(&mut self, time: Micros) {
+    /// Runs for this time, and asserts that no oracle has found a violation.
+    pub(super) fn pass(&mut self, time: Micros) {
         self.run_until(self.now + time);
         assert_eq!(self.violation, None);
     }
 
     fn ask_once(&mut self, slot: usize, intent: Intent, request: Request) -> usize {
-        let client = self.clients.len();
-        self.clients.push(Client {
-            is_probe: true,
-            ..Client::default()
-        });
+        let client = self.add_probe();
         self.ask_member(client, slot, intent, request, 5 * SECOND);
         client
     }
@@ -310,10 +308,7 @@ enum Cause {
 
 /// Returns an idle cluster of three, or of five for odd seeds.
 fn healthy_cluster(seed: u64) -> World {
-    let settings = Settings {
-        faults_until: 0,
-        ..Settings::new(seed)
-    };
+    let settings = without_faults(seed);
     let mut rng = Rng::new(seed);
     let delay = [200, 2 * MS, 25 * MS][rng.range(0, 3) as usize];
     let plan = Plan {

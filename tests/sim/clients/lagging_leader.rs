@@ -25,8 +25,7 @@ impl Trial {
     }
 
     fn pass(&mut self, time: Micros) {
-        self.world.run_until(self.world.now + time);
-        assert_eq!(self.world.violation, None);
+        self.world.pass(time);
     }
 
     fn grant(&mut self, slot: usize, ttl_ms: u64) -> usize {

@@ -5,7 +5,7 @@ use metcd_core::state::command::{Body, KeySpan, LeaseGrant};
 use metcd_core::state::watch::{WatchFilter, Watcher};
 use raft::eraftpb::{Message, MessageType};
 
-use super::{Client, Intent, choose_read, write};
+use super::{Intent, choose_read, write};
 use crate::calls::Request;
 use crate::network::Network;
 use crate::plan::{MS, Micros, Plan, Proxies, SECOND, Settings};
@@ -34,16 +34,20 @@ pub(super) struct Trial {
     lease: u64,
 }
 
+pub(super) fn without_faults(seed: u64) -> Settings {
+    Settings {
+        faults_until: 0,
+        ..Settings::new(seed)
+    }
+}
+
 impl Trial {
     pub(super) fn new(members: u64, has_witness: bool) -> Trial {
         Trial::behind(Proxies::None, members, has_witness)
     }
 
     fn behind(proxies: Proxies, members: u64, has_witness: bool) -> Trial {
-        let settings = Settings {
-            faults_until: 0,
-            ..Settings::new(0)
-        };
+        let settings = without_faults(0);
         let mut rng = Rng::new(members);
         let plan = Plan {
             initial_members: members,
@@ -90,11 +94,7 @@ impl Trial {
     }
 
     pub(super) fn ask(&mut self, slot: usize, intent: Intent, request: Request) -> usize {
-        let client = self.world.clients.len();
-        self.world.clients.push(Client {
-            is_probe: true,
-            ..Client::default()
-        });
+        let client = self.world.add_probe();
         self.world.ask_member(client, slot, intent, request, TIMEOUT);
         client
     }

@@ -2,9 +2,16 @@
 
 use std::process::{Command, Output};
 
+use metcd_harness::assert_contains;
+
 fn metcd(args: &[&str]) -> Output {
+    metcd_with(&[], args)
+}
+
+fn metcd_with(variables: &[(&str, &str)], args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_metcd"));
-    command.args(args).env_clear().output().expect("the program runs")
+    command.args(args).env_clear().envs(variables.iter().copied());
+    command.output().expect("the program runs")
 }
 
 fn stdout(output: &Output) -> String {
@@ -73,9 +80,10 @@ fn help_lists_the_flags_that_the_command_takes() {
 #[test]
 fn help_groups_commands_and_refers_to_the_client_options() {
     let help = stdout(&metcd(&["--help"]));
-    for part in ["\nKey commands:\n  put ", "\nCluster commands:\n  status ", "\nClient options:\n"] {
-        assert!(help.contains(part), "{help}");
-    }
+    assert_contains(
+        &help,
+        &["\nKey commands:\n  put ", "\nCluster commands:\n  status ", "\nClient options:\n"],
+    );
     let help = stdout(&metcd(&["auth", "enable", "--help"]));
     assert!(help.lines().count() < 16 && help.contains("see `metcd --help`"), "{help}");
     assert!(fails_with(2, &["get", "a", "--endpoint", "x"]).contains("'--endpoints'"));
@@ -129,10 +137,7 @@ fn invalid_configuration_is_exit_code_2_for_serve_and_1_for_check() {
     std::fs::write(&file, "[raft]\ntik = \"50ms\"\ntick = \"5ms\"\n").expect("write");
     let file = file.to_str().expect("UTF-8");
     let line = fails_with(2, &["serve", "--config", file]);
-    assert!(
-        line.contains("bad.toml:2: unknown key") && line.contains("(and 1 more: see `metcd config check`)"),
-        "{line}"
-    );
+    assert_contains(&line, &["bad.toml:2: unknown key", "(and 1 more: see `metcd config check`)"]);
     let check = metcd(&["config", "check", file]);
     assert_eq!(
         (check.status.code(), stderr(&check).lines().count()),
@@ -164,27 +169,19 @@ fn startup_error_is_printed_once() {
 
 #[test]
 fn misspelled_variable_causes_a_warning() {
-    let output = Command::new(env!("CARGO_BIN_EXE_metcd"))
-        .args(["config", "show", "--data-dir=~/x"])
-        .env_clear()
-        .envs([("METCD_NODE_ID", "7"), ("METCD_PORT", "tcp://10.0.0.1:3379"), ("HOME", "/home/a")])
-        .output()
-        .expect("runs");
+    let variables = [("METCD_NODE_ID", "7"), ("METCD_PORT", "tcp://10.0.0.1:3379"), ("HOME", "/home/a")];
+    let output = metcd_with(&variables, &["config", "show", "--data-dir=~/x"]);
     assert_eq!(
         (output.status.code(), stderr(&output).as_str()),
         (Some(0), "metcd: warning: METCD_NODE_ID is ignored: did you mean METCD__NODE__ID?\n")
     );
     let shown = stdout(&output);
-    assert!(shown.contains("\nid = 1 ") && shown.contains("data_dir = \"/home/a/x\""), "{shown}");
+    assert_contains(&shown, &["\nid = 1 ", "data_dir = \"/home/a/x\""]);
 }
 
 #[test]
 fn invalid_variable_is_exit_code_1() {
-    let output = Command::new(env!("CARGO_BIN_EXE_metcd"))
-        .args(["config", "show"])
-        .env("METCD__RAFT__TICK", "5ms")
-        .output()
-        .expect("runs");
+    let output = metcd_with(&[("METCD__RAFT__TICK", "5ms")], &["config", "show"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(
         stderr(&output).starts_with("metcd: METCD__RAFT__TICK: 5ms is out of range"),
@@ -272,10 +269,7 @@ fn unreadable_log_is_an_error_on_stderr() {
         let output = metcd(&["wal", command, "/nonexistent"]);
         assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(1), ""));
         let line = stderr(&output);
-        assert!(
-            line.contains("/nonexistent") && line.contains("specify the data directory"),
-            "{line}"
-        );
+        assert_contains(&line, &["/nonexistent", "specify the data directory"]);
     }
 }
 
@@ -298,8 +292,5 @@ fn warnings_of_a_start_cannot_be_turned_off() {
         "wal.sync=false",
     ]);
     let reported = stderr(&output);
-    assert!(
-        reported.contains("warning: wal.sync = false") && reported.contains("cannot listen on"),
-        "{reported}"
-    );
+    assert_contains(&reported, &["warning: wal.sync = false", "cannot listen on"]);
 }

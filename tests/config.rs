@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use metcd_harness::assert_contains;
 use metcd_server::config::{self, Config, ConfigError, DEFAULTS, Flag, FlagValue, Loaded, LogPeriod, Sources};
 use metcd_server::datadir::DataDir;
 use metcd_storage::wal::WalEngine;
@@ -384,7 +385,7 @@ fn tls_requires_cert_and_key_and_does_not_change_the_peer_url() {
         "advertise.client_url=http://a:1",
     ];
     let refused = refusal("", &[], &open);
-    assert!(refused.contains("listen.client") && refused.contains("metcd cert new"), "{refused}");
+    assert_contains(&refused, &["listen.client", "metcd cert new"]);
     let loaded = load(secure, &[], &open).expect("load");
     assert!(
         !loaded.warnings.iter().any(|warning| warning.contains("open to other machines")),

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 
-use metcd_harness::{Running, free_ports, program, signal, until, wait_for};
+use metcd_harness::{Running, assert_contains, free_ports, program, signal, until, wait_for};
 
 /// The working directory of a finished script.
 struct Finished(tempfile::TempDir);
@@ -83,10 +83,7 @@ fn time_limit_kills_and_names_all_processes_of_a_step() {
     "#);
     assert_eq!(finished.results(), ["FAILED hang", "ok next"]);
     let errors = finished.read("err");
-    assert!(
-        errors.contains("the step hang exceeded its time limit") && errors.contains(&format!("{} ", finished.pid())),
-        "{errors}"
-    );
+    assert_contains(&errors, &["the step hang exceeded its time limit", &format!("{} ", finished.pid())]);
     until("the grandchild is killed", || !is_running(finished.pid()));
 }
 

@@ -6,7 +6,8 @@ use std::{
 };
 
 use axum::{Router, routing::get};
-use metcd_server::listener::{OpenFiles, ServeLimits, ServeStats, serve_with};
+use metcd_harness::eventually;
+use metcd_server::listener::{OpenFiles, ServeLimits, ServeStats, serve};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -49,6 +50,13 @@ fn limit_descriptors(soft: u64) {
     setrlimit(Resource::Nofile, limit).expect("a limit may be lowered");
 }
 
+fn serve_hello(listener: TcpListener, limits: ServeLimits) -> Arc<ServeStats> {
+    let stats = Arc::new(ServeStats::default());
+    let router = Router::new().route("/", get(|| async { "hello" }));
+    tokio::spawn(serve(listener, None, router, limits, stats.clone(), std::future::pending()));
+    stats
+}
+
 async fn out_of_descriptors() {
     let before = getrlimit(Resource::Nofile).current.expect("a limit");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
@@ -58,21 +66,10 @@ async fn out_of_descriptors() {
         clients.push(TcpStream::connect(address).await.expect("queued in the backlog"));
     }
     limit_descriptors(open_descriptors() + 10);
-    let stats = Arc::new(ServeStats::default());
-    let router = Router::new().route("/", get(|| async { "hello" }));
-    tokio::spawn(serve_with(
-        listener,
-        None,
-        router,
-        ServeLimits::default(),
-        stats.clone(),
-        std::future::pending(),
-    ));
+    let stats = serve_hello(listener, ServeLimits::default());
     let begin = Instant::now();
-    while stats.view().accept_errors < 3 {
-        assert!(begin.elapsed() < TIMEOUT, "the listener did not run out of descriptors");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let has_failed = async || (stats.view().accept_errors >= 3).then_some(());
+    eventually("the listener to run out of descriptors", TIMEOUT, has_failed).await;
     assert!(
         begin.elapsed() >= Duration::from_millis(200),
         "the listener retries without a delay"
@@ -106,7 +103,6 @@ async fn ask(client: &mut TcpStream) -> String {
 async fn few_descriptors() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = listener.local_addr().expect("address");
-    let stats = Arc::new(ServeStats::default());
     let serving = open_descriptors() + 20;
     let limits = ServeLimits {
         open_files: OpenFiles {
@@ -115,8 +111,7 @@ async fn few_descriptors() {
         },
         ..ServeLimits::default()
     };
-    let router = Router::new().route("/", get(|| async { "hello" }));
-    tokio::spawn(serve_with(listener, None, router, limits, stats.clone(), std::future::pending()));
+    let stats = serve_hello(listener, limits);
     // Each connection uses two descriptors of this process.
     let (mut served, mut rejected) = (Vec::new(), 0);
     for _ in 0..20 {
@@ -145,12 +140,9 @@ async fn few_descriptors() {
         "existing connections are still served"
     );
     served.clear();
-    let begin = Instant::now();
-    loop {
+    eventually("a response after all connections were closed", TIMEOUT, async || {
         let mut client = TcpStream::connect(address).await.expect("connect");
-        if ask(&mut client).await.ends_with("hello") {
-            return;
-        }
-        assert!(begin.elapsed() < TIMEOUT, "still rejected after all connections were closed");
-    }
+        ask(&mut client).await.ends_with("hello").then_some(())
+    })
+    .await;
 }

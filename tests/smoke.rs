@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
 
-use metcd_harness::load::{Writers, check};
+use metcd_harness::load::{Writers, check_each};
 use metcd_harness::{Cluster, SOON, Setup, eventually, metcd_path, program, succeeds};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -19,9 +19,7 @@ async fn a_crash_of_the_leader_fails_and_loses_no_write() {
     assert!(record.refused.is_empty(), "{:?}", record.refused);
     assert!(record.unknown.is_empty(), "{:?}", record.unknown);
     cluster.start_member(leader).await;
-    for id in cluster.ids() {
-        check(&cluster, id, "w", &record).await;
-    }
+    check_each(&cluster, &cluster.ids(), "w", &record).await;
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Stdio;
 
-use metcd_harness::member_flags;
+use metcd_harness::{assert_contains, member_flags};
 
 use crate::support::{Done, Running, Server, free_port, metcd, run, until};
 
@@ -100,10 +100,7 @@ fn backup_is_restored_as_a_cluster_of_three() {
     assert!(first >= 1_000_000_007 && list["count"] == 2, "{list}");
     for old_revision in ["4", "7", "500000000", &(first - 1).to_string()] {
         assert!(new.fails(1, &["get", "a", "--revision", old_revision]).contains("(compacted)"));
-        assert!(
-            new.fails(1, &["watch", "a", "--from-revision", old_revision])
-                .contains("(compacted)")
-        );
+        new.fails_with(1, &["watch", "a", "--from-revision", old_revision], "(compacted)");
     }
     assert_eq!(new.ok(&["put", "b", "1"]), format!("revision {}\n", first + 1));
     assert_ne!(
@@ -129,8 +126,7 @@ fn backup_is_restored_as_a_single_member() {
     let restored = tool(&["snapshot", "restore", &file, &data_dir, &format!("--listen-peer=127.0.0.1:{peer}")]);
     assert_eq!((restored.code, restored.stderr.as_str()), (0, ""));
     let first: u64 = restored.text().split_whitespace().last().unwrap().parse().unwrap();
-    let new = Server::with(client, peer, &[&data_dir]);
-    new.ready();
+    let new = Server::start_at(client, peer, &[&data_dir]);
     assert_eq!(new.ok(&["ls", "--values"]), old.ok(&["ls", "--values"]));
     assert_eq!(new.ok(&["ls"]), "a\nleased\n");
     assert_eq!(
@@ -163,8 +159,7 @@ fn restore_keeps_users_and_can_drop_tokens() {
         let restored = tool(&[&restore[..], more].concat());
         assert_eq!(restored.code, 0, "{}", restored.stderr);
         assert_eq!(restored.stderr.contains("are valid again"), more.is_empty());
-        let new = Server::with(client, peer, &[&data_dir]);
-        new.ready();
+        let new = Server::start_at(client, peer, &[&data_dir]);
         assert!(
             new.fails(1, &["get", "a"]).contains("unauthenticated"),
             "authentication must stay enabled"
@@ -211,8 +206,7 @@ fn page_token_of_the_old_cluster_is_rejected_after_a_restore() {
     let data_dir = format!("--data-dir={}", dir.path().join("d").display());
     let restored = tool(&["snapshot", "restore", &file, &data_dir, &format!("--listen-peer=127.0.0.1:{peer}")]);
     assert_eq!((restored.code, restored.stderr.as_str()), (0, ""));
-    let new = Server::with(client, peer, &[&data_dir]);
-    new.ready();
+    let new = Server::start_at(client, peer, &[&data_dir]);
     let rejected = get(&new, &after);
     assert_eq!(
         (&rejected["status"], &rejected["code"]),
@@ -331,9 +325,10 @@ fn recover_creates_a_new_cluster_and_keeps_the_old_files() {
         let last_name = last.to_str().unwrap();
         let unasked = tool(&["recover", "--data-dir", last_name]);
         assert_eq!((unasked.code, unasked.stderr.lines().count()), (2, 1), "the flag is required");
-        for part in ["abandons the old cluster", "--force-new-cluster", "restart the other members"] {
-            assert!(unasked.stderr.contains(part), "{part}: {}", unasked.stderr);
-        }
+        assert_contains(
+            &unasked.stderr,
+            &["abandons the old cluster", "--force-new-cluster", "restart the other members"],
+        );
         for url in ["http://127.0.0.1:0", "http://0.0.0.0:5", "ftp://127.0.0.1:1", "x", ""] {
             let rejected = tool(&["recover", "--data-dir", last_name, "--force-new-cluster", "--peer-url", url]);
             assert_eq!(
@@ -348,15 +343,15 @@ fn recover_creates_a_new_cluster_and_keeps_the_old_files() {
         assert!(!kept.exists(), "nothing was touched");
         let recovered = tool(&["recover", "--data-dir", last_name, "--force-new-cluster"]);
         assert_eq!(recovered.code, 0, "{}", recovered.stderr);
-        for part in ["warning: ", "are lost", "must stay stopped", "their old IDs are allowed"] {
-            assert!(recovered.stderr.contains(part), "{part}: {}", recovered.stderr);
-        }
+        assert_contains(
+            &recovered.stderr,
+            &["warning: ", "are lost", "must stay stopped", "their old IDs are allowed"],
+        );
         assert!(recovered.text().contains(kept.to_str().unwrap()), "{}", recovered.text());
         assert!(kept.join("identity.toml").exists());
         assert_eq!(kept.join("store").join("CLEAN").exists(), store == "sled", "the tool has closed it");
         let (client, peer) = (free_port(), free_port());
-        let alone = Server::with(client, peer, &["--id=3", "--data-dir", last_name, "--store", store]);
-        alone.ready();
+        let alone = Server::start_at(client, peer, &["--id=3", "--data-dir", last_name, "--store", store]);
         assert_eq!(alone.ok(&["get", "a"]), "1");
         assert!(alone.json(&["put", "a", "2"])["revision"].as_u64() >= Some(1_000_000_003));
         let members = alone.json(&["member", "list"]);

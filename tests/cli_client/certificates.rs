@@ -1,5 +1,6 @@
 //! Certificate checks of `cert new`, `cert show` and `config check`.
 
+use metcd_harness::assert_contains;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, date_time_ymd};
 
 use crate::support::{metcd, nowhere, run};
@@ -168,7 +169,7 @@ fn a_new_cluster_gets_absolute_paths_and_one_backup_key() {
     files.expect(&format!("{new} --data-dir /d --backup-url /b"), 0, "new/backup.key");
     for member in ["new/member1", "new/member2"] {
         let text = files.read(&format!("{member}/metcd.toml"));
-        assert!(text.contains("data_dir = \"/d\"") && text.contains("url = \"/b\""), "{text}");
+        assert_contains(&text, &["data_dir = \"/d\"", "url = \"/b\""]);
         assert_eq!(files.read(&format!("{member}/backup.key")), files.read("new/backup.key"));
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 
-use metcd_harness::free_port;
+use metcd_harness::{assert_contains, free_port};
 
 use crate::support::{Server, TIMEOUT, advised_commands, as_printed, metcd, nowhere, run, succeeds, until};
 
@@ -25,9 +25,7 @@ fn single_member_reports_its_status() {
     assert!(server.fails(3, &["member", "promote", "9"]).contains("member 9 not found"));
     assert!(server.fails(1, &["member", "remove", "1"]).contains("(unsafe_change)"));
     let nothing = server.fails(2, &["member", "update", "1"]);
-    for flag in ["--peer-url", "--client-url", "--name"] {
-        assert!(nothing.contains(flag), "{nothing}");
-    }
+    assert_contains(&nothing, &["--peer-url", "--client-url", "--name"]);
     server.ok(&["member", "update", "1", "--name", "alpha"]);
     assert_eq!(server.json(&["member", "list"])["members"][0]["name"], "alpha");
 }
@@ -51,12 +49,8 @@ fn members_are_added_as_learners_and_removed() {
     let twice = server.fails(2, &["member", "add", &peer, "--peer-url", &peer]);
     assert!(twice.contains("cannot be used with"), "{twice}");
     let list = server.ok(&["member", "list"]);
-    assert!(list.contains("four") && list.contains("learner"), "{list}");
-    assert!(
-        server
-            .fails(1, &["member", "add", &peer, "--id", "5", "--learner"])
-            .contains("(member_exists)")
-    );
+    assert_contains(&list, &["four", "learner"]);
+    server.fails_with(1, &["member", "add", &peer, "--id", "5", "--learner"], "(member_exists)");
     server.ok(&["member", "remove", "4"]);
     assert!(server.fails(1, &["member", "add", &peer, "--id", "4"]).contains("(member_id_used)"));
 }
@@ -101,7 +95,7 @@ fn client_fails_over_to_a_running_member() {
     assert_eq!((put.code, put.stderr.lines().count()), (1, 1), "{}", put.stderr);
     assert_eq!(client(&["get", "a", "--serializable"]).text(), "2");
     let removed = client(&["member", "remove", &next.to_string(), "--force", "--timeout", "1s"]);
-    assert!(removed.code == 1 && removed.stderr.contains("metcd recover"), "{}", removed.stderr);
+    removed.reports(1, &["metcd recover"]);
 }
 
 /// Ignores stderr, where a busy machine causes a warning.
@@ -134,7 +128,7 @@ fn status_states_how_many_failures_the_cluster_tolerates() {
     servers[1].kill();
     states(&servers[0], "the quorum is lost", "lost", None);
     let done = servers[0].metcd(&["status"]);
-    assert!(done.code == 0 && done.stderr.contains("members 2, 3."), "{}", done.stderr);
+    done.reports(0, &["members 2, 3."]);
     assert_eq!(done.text().lines().count(), 5, "a heading, and one line per member");
     let help = succeeds(&mut as_printed(advised_commands(&done.stderr)[0], "/".as_ref()));
     assert!(help.text().contains("permanent quorum loss"));

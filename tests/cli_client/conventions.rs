@@ -3,10 +3,10 @@
 use std::io::{BufRead as _, BufReader, Read};
 use std::process::Stdio;
 
-use metcd_harness::{metcd_path, not_tested, program, signal};
+use metcd_harness::{assert_contains, metcd_path, not_tested, program, signal};
 use serde_json::Value;
 
-use crate::support::{Running, Server, free_port, metcd, run};
+use crate::support::{Running, Server, free_port, marked_utf16, metcd, run};
 
 fn first_line(pipe: &mut Option<impl Read>) -> String {
     BufReader::new(pipe.as_mut().unwrap()).lines().next().unwrap().unwrap()
@@ -23,7 +23,7 @@ fn at_sign_before_an_existing_file_causes_a_hint() {
     let value = format!("@{}", file.path().display());
     for (value, hint) in [("@-", "`metcd put a -`"), (&value, "`metcd put a - < /")] {
         let done = server.metcd(&["put", "a", value]);
-        assert!(done.code == 0 && done.stderr.contains(hint), "{}", done.stderr);
+        done.reports(0, &[hint]);
         assert_eq!(server.ok(&["get", "a"]), value);
         server.ok(&["put", "a", "--", value]);
     }
@@ -101,11 +101,9 @@ fn transaction_reaches_the_server_as_written() {
         r#"{"then":[{"put":{"key":"b","key":"a","value":"1"}}]}"#.to_owned(),
     ] {
         assert!(server.fails(1, &["txn", &repeated]).contains("duplicate field"));
-        assert!(
-            server
-                .metcd_with(&["shell"], format!("txn {repeated}").as_bytes())
-                .stderr
-                .contains("duplicate field")
+        assert_contains(
+            &server.metcd_with(&["shell"], format!("txn {repeated}").as_bytes()).stderr,
+            &["duplicate field"],
         );
     }
     assert_eq!(server.ok(&["ls"]), "");
@@ -118,16 +116,8 @@ fn transaction_reaches_the_server_as_written() {
 fn revoking_a_role_that_the_user_lacks_is_reported() {
     let server = Server::start();
     server.ok(&["user", "add", "alice", "--role", "backup"]);
-    assert!(
-        server
-            .fails(3, &["user", "revoke", "alice", "bakcup"])
-            .contains("role bakcup does not exist")
-    );
-    assert!(
-        server
-            .fails(0, &["user", "revoke", "alice", "monitor"])
-            .contains("nothing was revoked")
-    );
+    server.fails_with(3, &["user", "revoke", "alice", "bakcup"], "role bakcup does not exist");
+    server.fails_with(0, &["user", "revoke", "alice", "monitor"], "nothing was revoked");
     assert_eq!(server.ok(&["user", "revoke", "alice", "backup"]), "alice\n");
 }
 
@@ -210,9 +200,10 @@ fn star_suggests_a_prefix_and_role_list_is_unambiguous() {
     assert!(first_line(&mut spawn(&server, &["watch", "*"]).0.stderr).ends_with("--prefix ''"));
     server.ok(&["role", "grant", "r", "write", "--prefix", "app/"]);
     let list = server.ok(&["role", "list"]);
-    for permission in ["read key 'app/*'", "read key app/", "read prefix 'app/*'", "write prefix app/"] {
-        assert!(list.contains(permission), "{list}");
-    }
+    assert_contains(
+        &list,
+        &["read key 'app/*'", "read key app/", "read prefix 'app/*'", "write prefix app/"],
+    );
 }
 
 #[test]
@@ -222,10 +213,7 @@ fn byte_order_mark_is_not_part_of_a_password_or_token() {
     assert_eq!(added.code, 0, "{}", added.stderr);
     server.ok(&["auth", "enable"]);
     let token = format!("\u{feff}{}", server.metcd_with(&["login", "alice"], b"first password").text());
-    let both: Vec<u8> = "\u{feff}first password\r\nnext password\r\n"
-        .encode_utf16()
-        .flat_map(u16::to_le_bytes)
-        .collect();
+    let both = marked_utf16("first password\r\nnext password\r\n");
     let changed = run(server.command().env("METCD_TOKEN", token).args(["user", "password"]), &both);
     assert_eq!(changed.code, 0, "{}", changed.stderr);
     assert_eq!(server.metcd_with(&["login", "alice"], b"next password").code, 0);
@@ -256,7 +244,7 @@ fn local_reports_a_missing_admin_token() {
             .current_dir(&dir),
         b"",
     );
-    assert!(done.code == 1 && done.stderr.contains("admin-token"), "{}", done.stderr);
+    done.reports(1, &["admin-token"]);
 }
 
 #[test]
@@ -330,10 +318,7 @@ fn blocked_candidate_reports_the_leader() {
     let mut leader = spawn(&server, &["elect", "e", "alpha", "--wait", "0", "--ttl", "1h"]);
     first_line(&mut leader.0.stdout);
     let error = server.fails(3, &["elect", "e", "beta", "--wait", "0s"]);
-    assert!(
-        error.contains("held by alpha, a candidate since") && error.contains("metcd lease revoke"),
-        "{error}"
-    );
+    assert_contains(&error, &["held by alpha, a candidate since", "metcd lease revoke"]);
 }
 
 #[test]

@@ -75,15 +75,9 @@ fn a_watch_starts_with_the_current_values_and_bridges_a_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
     let (client, peer) = (free_port(), free_port());
-    let start = || {
-        let server = Server::with(client, peer, &["--data-dir", &data_dir]);
-        server.ready();
-        server
-    };
+    let start = || Server::start_at(client, peer, &["--data-dir", &data_dir]);
     let mut server = start();
-    for key in ["c/kept", "c/deleted", "c/changed", "c/changed2"] {
-        server.ok(&["put", key, "1"]);
-    }
+    server.put_each(&["c/kept", "c/deleted", "c/changed", "c/changed2"], "1");
     assert_eq!(
         server.ok(&["watch", "c/changed", "--initial", "--count", "1"]),
         "4\tput\tc/changed\t1\n"
@@ -139,14 +133,12 @@ fn watch_resumes_after_a_restart_and_fails_at_a_compacted_revision() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
     let (client, peer) = (free_port(), free_port());
-    let mut server = Server::with(client, peer, &["--data-dir", &data_dir]);
-    server.ready();
+    let mut server = Server::start_at(client, peer, &["--data-dir", &data_dir]);
     let (_watch, mut line) = watch(&server, &["a"]);
     server.ok(&["put", "a", "1"]);
     assert_eq!(line(), "2\tput\ta\t1");
     server.kill();
-    let server = Server::with(client, peer, &["--data-dir", &data_dir]);
-    server.ready();
+    let server = Server::start_at(client, peer, &["--data-dir", &data_dir]);
     server.ok(&["put", "a", "2"]);
     assert_eq!(line(), "3\tput\ta\t2", "no gap and no duplicate");
     server.ok(&["compact", "3"]);
@@ -158,8 +150,7 @@ fn a_candidate_and_a_keepalive_survive_an_outage() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
     let (client, peer) = (free_port(), free_port());
-    let mut server = Server::with(client, peer, &["--data-dir", &data_dir]);
-    server.ready();
+    let mut server = Server::start_at(client, peer, &["--data-dir", &data_dir]);
     let start = |args: &[&str]| {
         let mut command = server.command();
         Running::spawn(command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped()))
@@ -179,8 +170,7 @@ fn a_candidate_and_a_keepalive_survive_an_outage() {
     let notice = notices.next().unwrap().unwrap();
     assert!(notice.contains("queue again"), "{notice}");
 
-    let server = Server::with(client, peer, &["--data-dir", &data_dir]);
-    server.ready();
+    let server = Server::start_at(client, peer, &["--data-dir", &data_dir]);
     assert!(renewals.next().is_some(), "the keepalive has exited");
     server.ok(&["del", &holder]);
     assert!(candidate.end().success());
@@ -310,11 +300,7 @@ fn held_lock_is_exit_code_3_and_a_signal_releases_it() {
         // Wait for the output, because the key exists before the holder knows that it has the lock.
         let mut lines = BufReader::new(holder.0.stdout.take().unwrap()).lines();
         assert!(lines.next().unwrap().unwrap().starts_with("acquired, "));
-        assert!(
-            server
-                .fails(3, &["lock", "l", "--wait", "300ms", "--", "true"])
-                .contains("held by process")
-        );
+        server.fails_with(3, &["lock", "l", "--wait", "300ms", "--", "true"], "held by process");
         assert_eq!(
             server.ok(&["ls", "l/", "--count"]),
             "1\n",
@@ -448,11 +434,7 @@ fn a_leaders_command_knows_token_key_and_lease_and_is_stopped_when_the_lease_is_
 #[test]
 fn elect_passes_on_the_exit_code_and_resigns() {
     let server = Server::start();
-    assert!(
-        server
-            .fails(7, &["elect", "e", "one", "--", "sh", "-c", "exit 7"])
-            .contains("exit code 7")
-    );
+    server.fails_with(7, &["elect", "e", "one", "--", "sh", "-c", "exit 7"], "exit code 7");
     assert!(server.fails(3, &["elect", "e"]).contains("no leader"));
     assert_eq!(server.ok(&["ls", "e/", "--count"]), "0\n", "its lease was revoked");
 }
@@ -571,11 +553,7 @@ fn the_command_line_shares_locks_and_elections_with_the_other_apis() {
     let (key, lease) = printed.trim_end().split_once('\n').unwrap();
     assert_eq!(key, format!("l/{:x}", lease.parse::<u64>().unwrap()));
     assert!(post("/v1/locks/l", "curl").starts_with("HTTP/1.1 200"));
-    assert!(
-        server
-            .fails(3, &["lock", "l", "--wait", "0s", "--", "true"])
-            .contains("held by curl")
-    );
+    server.fails_with(3, &["lock", "l", "--wait", "0s", "--", "true"], "held by curl");
     let try_once = |prefix: &str| server.metcd(&["lock", "--prefix", prefix, "m", "--wait", "0s", "--", "true"]).code;
     assert!(post("/v3/lock/lock", r#"{"name":"bQ=="}"#).starts_with("HTTP/1.1 200"));
     assert_eq!((try_once(""), try_once("lock/")), (3, 0));

@@ -431,7 +431,6 @@ fn negative_lease_id_works_in_each_api_and_survives_a_snapshot() {
     let restore = ["snapshot", "restore", "etcd.db", "--data-dir", "restored"];
     succeeds(metcd().args(restore).current_dir(&member.dir));
     let [client, peer] = free_ports();
-    let restored = Server::with(client, peer, &["--data-dir", member.dir.path().join("restored").to_str().unwrap()]);
-    restored.ready();
+    let restored = Server::start_at(client, peer, &["--data-dir", member.dir.path().join("restored").to_str().unwrap()]);
     assert_eq!(restored.json(&["lease", "show", "-5"])["keys"], json!(["a"]));
 }

@@ -3,6 +3,7 @@
 use std::fs;
 
 use encoding_rs::Encoding;
+use metcd_harness::assert_contains;
 
 use crate::import::{clear, imports, rejects};
 use crate::support::{Server, run};
@@ -147,6 +148,6 @@ fn the_other_readers_name_the_line_and_the_cause() {
 fn no_part_of_an_invalid_line_of_a_script_is_executed() {
     let server = Server::start();
     let done = server.metcd_with(&["shell"], b"set a 1\nset a 2\xff\xffdel a\nset b 1\0del a\nset c 1\n");
-    assert!(done.stderr.contains("line 2") && done.stderr.contains("line 3"), "{}", done.stderr);
+    assert_contains(&done.stderr, &["line 2", "line 3"]);
     assert_eq!(server.ok(&["ls", "--values"]), "a\t1\nc\t1\n");
 }

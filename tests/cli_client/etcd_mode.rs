@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use metcd::client::Trust;
-use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, free_port, free_ports, program};
+use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, assert_contains, free_port, free_ports, program};
 use metcd_server::tls::{Authority, Issued};
 use serde_json::{Value, json};
 use tokio_rustls::rustls::{ClientConnection, StreamOwned};
@@ -164,7 +164,7 @@ fn members_join_as_with_kubeadm_and_restart_with_their_first_flags() {
     }
     std::fs::remove_dir_all(dir.join("node3")).unwrap();
     let wiped = run(&mut nodes[2].command(dir), b"");
-    assert!(wiped.code == 1 && wiped.stderr.contains("member remove 3"), "{}", wiped.stderr);
+    wiped.reports(1, &["member remove 3"]);
 }
 
 #[test]
@@ -208,10 +208,9 @@ fn generated_certificates_connect_members_and_outlive_a_restart() {
     let dir = dir.path();
     let ([first, second], [_running, stopped]) = start_pair(dir, "--peer-auto-tls");
     first.call(dir, "kv/put", &json!({"key": "YQ==", "value": "Yg=="})).unwrap();
-    assert!(
-        first
-            .log(dir)
-            .contains("--peer-auto-tls encrypts connections, but authenticates neither")
+    assert_contains(
+        &first.log(dir),
+        &["--peer-auto-tls encrypts connections, but authenticates neither"],
     );
     let certificate = || std::fs::read(dir.join("node2/fixtures/peer/cert.pem")).unwrap();
     let before = certificate();
@@ -319,11 +318,7 @@ fn version_and_exit_codes_match_etcd() {
     let url = format!("https://127.0.0.1:{}", free_port());
     let urls = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
     let unreadable = etcd(&[&urls[..], &["--cert-file=absent.crt", "--key-file=member.key"]].concat());
-    assert!(
-        unreadable.code == 1 && unreadable.stderr.contains("absent.crt"),
-        "{}",
-        unreadable.stderr
-    );
+    unreadable.reports(1, &["absent.crt"]);
 }
 
 /// Starts an HTTP/2 handshake, over TLS if `protocols` are offered. Returns the socket, and the reader for the frames of the server.

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use metcd_harness::{noise, program};
+use metcd_harness::{assert_contains, noise, program};
 use serde_json::{Value, json};
 
 use self::etcd::{Etcd, etcdctl, has_etcd, ok};
@@ -28,6 +28,24 @@ fn start(data_dir: &str, args: &[&str]) -> Server {
     // Calls of the etcd API wait for the feature level.
     post(&server.url, "auth/status", "", json!({}));
     server
+}
+
+/// Returns the fingerprint of a restore, which covers the history, the leases, the users and the roles.
+fn fingerprint(source: &str) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let members = ["--id=1", "--member=1=http://a:1", "--member=2=http://b:1", "--data-dir"];
+    let done = run(
+        metcd()
+            .args(["snapshot", "restore", source])
+            .args(members)
+            .arg(dir.path().join("data")),
+        b"",
+    );
+    let text = done.text();
+    text.split_once("fingerprint")
+        .unwrap_or_else(|| panic!("{}", done.stderr))
+        .1
+        .to_owned()
 }
 
 fn restore(source: &str, data_dir: &str, input: &[u8]) -> Done {
@@ -212,28 +230,14 @@ fn metcd_restores_a_snapshot_and_the_data_directory_of_etcd() {
     let expected = content(&etcd.url);
     ok(&etcd.url, &format!("{ROOT} snapshot save {file}"));
     let locked = restore(&old, &second, b"");
-    assert!(
-        locked.code == 1 && locked.stderr.contains("locked by a running etcd"),
-        "{}",
-        locked.stderr
-    );
+    locked.reports(1, &["locked by a running etcd"]);
     etcd.stop();
 
     let (from_file, from_directory) = (restore(&file, &first, b""), restore(&old, &second, b""));
     assert_eq!((from_file.code, from_file.stderr.as_str()), (0, ""));
     assert_eq!((from_directory.code, from_directory.stderr.as_str()), (0, ""));
     // Equal content has the same fingerprint, so both sources can be members of one cluster.
-    let fingerprints = [(&file, "a"), (&old, "b")].map(|(source, name)| {
-        let members = ["--id=1", "--member=1=http://a:1", "--member=2=http://b:1", "--data-dir"];
-        let done = run(
-            metcd()
-                .args(["snapshot", "restore", source])
-                .args(members)
-                .arg(dir.path().join(name)),
-            b"",
-        );
-        done.text().split_once("fingerprint").unwrap().1.to_owned()
-    });
+    let fingerprints = [&file, &old].map(|source| fingerprint(source));
     assert_eq!(fingerprints[0], fingerprints[1]);
     for data_dir in [first, second] {
         let server = start(&data_dir, &[]);
@@ -272,11 +276,7 @@ fn snapshot_needs_a_role_and_an_administrator_with_a_bcrypt_hash() {
     assert!(download(&server.url, &saver).is_err());
     login(&server.url, "root", &long);
     let restored = restore("-", &copy, &download(&server.url, &saver).unwrap());
-    assert!(
-        restored.code == 0 && restored.stderr.contains("no bcrypt hash for them: bob, saver"),
-        "{}",
-        restored.stderr
-    );
+    restored.reports(0, &["no bcrypt hash for them: bob, saver"]);
     login(&start(&copy, &[]).url, "root", &long);
 }
 
@@ -342,21 +342,13 @@ fn offline_commands_verify_a_file_and_change_nothing_after_an_error() {
     for (bytes, expected) in [(&intact[..200_000], "truncated to 200000 of"), (&altered, "fails its SHA-256")] {
         std::fs::write(&file, bytes).unwrap();
         for done in [restore(&file, &data_dir, b""), server.metcd(&["snapshot", "status", &file])] {
-            assert!(
-                done.code == 1 && done.stderr.contains(&file) && done.stderr.contains(expected),
-                "{}",
-                done.stderr
-            );
+            done.reports(1, &[&file, expected]);
         }
         assert!(!Path::new(&data_dir).exists());
     }
     std::fs::write(&file, intact).unwrap();
     assert_eq!(restore(&file, &data_dir, b"").code, 0);
-    assert!(
-        restore(&file, &data_dir, b"")
-            .stderr
-            .contains("already contains the data of a member")
-    );
+    assert_contains(&restore(&file, &data_dir, b"").stderr, &["already contains the data of a member"]);
 }
 
 #[test]

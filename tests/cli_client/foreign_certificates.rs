@@ -1,6 +1,6 @@
 //! Certificates and revocation lists as OpenSSL and other tools write them, on both ports.
 
-use metcd_harness::{ServerProcess, free_ports, member_flags, not_tested, program, serve_args};
+use metcd_harness::{ServerProcess, assert_contains, free_ports, member_flags, not_tested, program, serve_args};
 
 use crate::launcher::url_flags;
 use crate::support::{Done, metcd, run, succeeds, until};
@@ -213,12 +213,7 @@ fn last_common_name_is_the_user() {
     ] {
         assert!(files.curl(port, &format!("{path}?timeout=60s"), &["-fXPUT", "-d", body]).is_some());
     }
-    assert!(
-        files
-            .get_as("alice", port, "/v1/auth/me?timeout=60s")
-            .unwrap()
-            .contains(r#""alice""#)
-    );
+    assert_contains(&files.get_as("alice", port, "/v1/auth/me?timeout=60s").unwrap(), &[r#""alice""#]);
 }
 
 #[test]
@@ -342,7 +337,7 @@ fn unsupported_key_is_named_with_a_working_remedy() {
     for (option, cause) in [("pubexp:3", "exponent 3"), ("bits:2432", "2432 bits"), ("primes:3", "two primes")] {
         files.create("own", &format!("RSA -pkeyopt rsa_keygen_{option}"), "ca", LEAF);
         for text in [files.check_as_etcd().text(), files.health(free_ports::<1>()[0], "ca.pem").stderr] {
-            assert!(text.contains(cause) && text.contains("`openssl genpkey -algorithm RSA`"), "{text}");
+            assert_contains(&text, &[cause, "`openssl genpkey -algorithm RSA`"]);
         }
     }
     files.create("own", "RSA", "ca", LEAF);
@@ -542,7 +537,7 @@ fn config_check_names_a_restriction_without_the_ca_file() {
     files.sign("ca", "ca", "basicConstraints=CA:TRUE,pathlen:0");
     files.sh("printf '[cluster]\\njoin_ca = \"ca.pem\"\\n' >>c.toml");
     let (_, text) = files.check();
-    assert!(text.contains("tls.client.cert") && text.contains("pathlen:0"), "{text}");
+    assert_contains(&text, &["tls.client.cert", "pathlen:0"]);
 }
 
 #[test]

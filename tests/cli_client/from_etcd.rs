@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use metcd_harness::program;
+use metcd_harness::{assert_contains, assert_lacks, program};
 use serde_json::Value;
 
 use crate::kine::{Behavior, Proxy};
@@ -99,10 +99,7 @@ fn put_all(server: &Server, keys: impl Iterator<Item = String>) {
 fn assert_no_cutover(done: &Done, reason: &str) {
     let output = done.text() + &done.stderr;
     assert!(done.code == 1 && done.stderr.contains(reason), "{}: {output}", done.code);
-    assert!(
-        !output.contains("switch the clients") && !output.contains("Stop all writes"),
-        "{output}"
-    );
+    assert_lacks(&output, &["switch the clients", "Stop all writes"]);
 }
 
 fn post(server: &Server, path: &str, body: &str) -> Value {
@@ -167,9 +164,7 @@ fn an_etcd_in_use_is_copied_and_followed_until_the_switch() {
 fn repeated_import_copies_differences_and_needs_a_decision_on_other_keys() {
     let (source, target) = (Server::start(), Server::start());
     target.ok(&["put", "own", "x"]);
-    for key in ["a", "b", "c"] {
-        source.ok(&["put", key, "1"]);
-    }
+    source.put_each(&["a", "b", "c"], "1");
     let done = once(&source, &target, &["--keep"]);
     assert_eq!(done.code, 0, "{}", done.stderr);
     assert!(done.stderr.contains("1 keys exist only in metcd"), "{}", done.stderr);
@@ -183,19 +178,11 @@ fn repeated_import_copies_differences_and_needs_a_decision_on_other_keys() {
     for args in [&["--once"][..], &[]] {
         let done = run(target.command().args(["import", "--from-etcd", &source.url]).args(args), b"");
         assert_no_cutover(&done, "2 keys exist only in metcd, such as b");
-        assert!(
-            done.stderr.contains("--delete") && done.stderr.contains("--keep"),
-            "{}",
-            done.stderr
-        );
+        assert_contains(&done.stderr, &["--delete", "--keep"]);
     }
     assert_eq!(once(&source, &target, &["--prefix", "c"]).code, 0);
     let done = once(&source, &target, &["--keep"]);
-    assert!(
-        done.code == 0 && done.stderr.contains("2 keys exist only in metcd"),
-        "{}",
-        done.stderr
-    );
+    done.reports(0, &["2 keys exist only in metcd"]);
     assert_eq!(target.ok(&["ls", "--values"]), "a\t1\nb\t1\nc\t2\nown\tx\n");
     assert_eq!(
         target.json(&["get", "a"])["mod_revision"],
@@ -230,9 +217,7 @@ fn compact_during_an_outage(prepare: fn(&Server, &Server), args: &[&str], own: &
         server
     };
     let (mut source, target) = (start(port), Server::start());
-    for key in ["a", "b", "c"] {
-        source.ok(&["put", key, "1"]);
-    }
+    source.put_each(&["a", "b", "c"], "1");
     prepare(&source, &target);
     let import = Import::start(&source, &target, args);
     import.says("all keys are copied");
@@ -304,12 +289,7 @@ fn oversized_key_is_reported_and_skipped() {
     source.ok(&["put", "big", &"v".repeat(101)]);
     source.ok(&["put", "c", "3"]);
     let done = once(&source, &target, &[]);
-    assert!(
-        done.code == 1 && done.stderr.contains("key big") && done.stderr.contains("1 keys are too large"),
-        "{}: {}",
-        done.code,
-        done.stderr
-    );
+    done.reports(1, &["key big", "1 keys are too large"]);
     assert_eq!(target.ok(&["ls", "--values"]), "a\t1\nc\t3\n");
 }
 
@@ -379,7 +359,7 @@ fn source_that_omits_keys_fails_the_import_and_deletes_none_of_them() {
     put_all(&target, (0..300).map(|n| format!("own/{n}")));
     let proxy = Proxy::start(&source.url, Behavior::OnlyFirstPage);
     let done = once_at(&proxy.url, &target, &[]);
-    assert!(done.code == 1 && done.stderr.contains("counts 700 keys"), "{}", done.stderr);
+    done.reports(1, &["counts 700 keys"]);
     assert_eq!(done.text(), "");
 
     // The advised step.
@@ -502,7 +482,7 @@ fn oversized_watch_message_starts_a_new_pass_or_fails() {
 
     let proxy = Proxy::start(&source.url, Behavior::OversizedWatches(u32::MAX));
     let done = run(target.command().args(["import", "--from-etcd", &proxy.url]), b"");
-    assert!(done.code == 1 && done.stderr.contains("repeatedly sends"), "{}", done.stderr);
+    done.reports(1, &["repeatedly sends"]);
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Input formats of `import`, and errors for the files of other programs.
 
-use crate::support::{Done, Server, is_one_error, metcd, run};
+use metcd_harness::assert_contains;
+
+use crate::support::{Done, Server, is_one_error, marked_utf16, metcd, run};
 
 /// Output of `etcdctl get --prefix "" -w json`: `/a` has a lease, `bin` a binary value, and `empty` no value field.
 const ETCD: &str = concat!(
@@ -238,20 +240,18 @@ fn foreign_file_is_identified_with_a_migration_command() {
 #[test]
 fn transactions_and_scripts_accept_bom_and_utf16() {
     let server = Server::start();
-    let utf16 = |text: &str| {
-        format!("\u{feff}{text}")
-            .encode_utf16()
-            .flat_map(u16::to_le_bytes)
-            .collect::<Vec<u8>>()
-    };
     let txn = "{\"then\":[{\"put\":{\"key\":\"a\",\"value\":\"\u{e4}\"}}]}\r\n";
-    for input in [format!("\u{feff}{txn}").into_bytes(), utf16(txn)] {
+    for input in [format!("\u{feff}{txn}").into_bytes(), marked_utf16(txn)] {
         assert_eq!(server.metcd_with(&["txn"], &input).code, 0);
         assert_eq!(server.ok(&["get", "a"]), "\u{e4}");
         clear(&server);
     }
     let script = "set a \u{e4}\r\nget a\r\n";
-    for input in [script.as_bytes().to_vec(), format!("\u{feff}{script}").into_bytes(), utf16(script)] {
+    for input in [
+        script.as_bytes().to_vec(),
+        format!("\u{feff}{script}").into_bytes(),
+        marked_utf16(script),
+    ] {
         let done = server.metcd_with(&["shell"], &input);
         assert!(
             done.code == 0 && done.text().ends_with('\u{e4}') || done.text().ends_with("\u{e4}\n"),
@@ -285,9 +285,7 @@ fn every_export_is_imported_within_low_limits() {
     imports(&source, &["--format", "env"], lines, 150);
     // JSON needs six bytes for a zero byte.
     assert_eq!(source.metcd_with(&["put", "zeros", "-"], &vec![0; 1_500_000]).code, 0);
-    for key in ["..", "a//b?c#d", "\"end\"", &"\u{1}".repeat(4096)] {
-        source.ok(&["put", key, ""]);
-    }
+    source.put_each(&["..", "a//b?c#d", "\"end\"", &"\u{1}".repeat(4096)], "");
     let export = source.ok(&["export"]);
     let pairs = |export: &str| -> Vec<String> {
         let pair = |line: &str| line.split(",\"create_revision\"").next().unwrap().to_owned();
@@ -326,10 +324,7 @@ fn variables_that_a_shell_prints_keep_their_values() {
     }
     assert!(imports(&server, &["--format", "env"], "", 0).contains("contains no keys"));
     let stderr = imports(&server, &["--format", "env"], "REDIS0_HOST=a\nTITLE=Issue #12\n", 2);
-    assert!(
-        stderr.contains("read as a comment") && stderr.contains("first in line 2"),
-        "{stderr}"
-    );
+    assert_contains(&stderr, &["read as a comment", "first in line 2"]);
 }
 
 #[test]
@@ -340,11 +335,7 @@ fn export_is_imported_under_any_name_and_an_at_sign_gets_a_hint() {
     let file = dir.path().join("keys.csv").display().to_string();
     server.ok(&["export", "--file", &file]);
     assert_eq!(server.ok(&["import", &file]), "imported 1 keys\n");
-    assert!(
-        server
-            .fails(1, &["import", &file, "--format", "properties"])
-            .contains("the input is JSON")
-    );
+    server.fails_with(1, &["import", &file, "--format", "properties"], "the input is JSON");
     let error = server.fails(1, &["import", &format!("@{file}")]);
     assert!(error.contains(&format!("Omit the @: write {file}")), "{error}");
 }

@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
+use metcd_harness::assert_contains;
 use serde_json::json;
 
 use crate::support::{Running, Server, TIMEOUT, metcd, nowhere, run, until};
@@ -100,11 +101,7 @@ fn unreachable_server_is_exit_code_1_with_a_remedy() {
     let output = run(metcd().args(["get", "a", "--endpoints", &nowhere(), "--timeout", "5m"]), b"");
     assert_eq!(output.code, 1);
     assert!(began.elapsed() < crate::support::SOON, "the command must not wait for the timeout");
-    assert!(
-        output.stderr.contains("refused") && output.stderr.contains("--endpoints"),
-        "{}",
-        output.stderr
-    );
+    assert_contains(&output.stderr, &["refused", "--endpoints"]);
     assert_eq!(output.stderr.lines().count(), 1);
 }
 

@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use metcd_harness::{not_tested, output_of, signal};
+use metcd_harness::{assert_contains, not_tested, output_of, signal};
 use serde_json::Value;
 
 use crate::support::{Server, TIMEOUT, metcd, nowhere, run, until};
@@ -240,20 +240,14 @@ fn import_errors_include_the_line() {
         br#"{"key":"a","value":"1","create_revision":2,"mod_revision":2,"version":1}"#,
     );
     assert_eq!((cut.code, cut.stdout.as_slice()), (1, &b""[..]));
-    for part in ["truncated", "Its 1 keys were imported", "{\"end\":true}"] {
-        assert!(cut.stderr.contains(part), "{part}: {}", cut.stderr);
-    }
+    assert_contains(&cut.stderr, &["truncated", "Its 1 keys were imported", "{\"end\":true}"]);
     assert_eq!(server.ok(&["get", "a"]), "1", "the keys before the truncation are imported");
     let twice = format!("{good}{}{{\"end\":true}}\n", good.replace('1', "2"));
     assert_eq!(server.metcd_with(&["import"], twice.as_bytes()).code, 0);
     assert_eq!(server.ok(&["get", "a"]), "2", "the later line wins");
     for no_file in ["/nonexistent", "/proc"] {
         let done = server.metcd(&["import", no_file]);
-        assert!(
-            done.code == 1 && done.stderr.contains(no_file) && done.stderr.contains("specify a file"),
-            "{}",
-            done.stderr
-        );
+        done.reports(1, &[no_file, "specify a file"]);
     }
 }
 
@@ -265,25 +259,14 @@ fn oversized_entry_is_reported_with_its_line() {
         let input = [line("small", "1"), line("big", &"x".repeat(bytes)), line("after", "1")].concat();
         let done = server.metcd_with(&["import"], input.as_bytes());
         let wanted = format!("line 2, key big, a value of {bytes} bytes: ");
-        assert!(
-            done.code == 1 && done.stderr.contains(&wanted) && done.stderr.contains("value_too_large"),
-            "{}",
-            done.stderr
-        );
-        assert!(
-            done.stderr
-                .contains("1 keys are too large for this cluster, and 2 keys were imported")
-        );
+        done.reports(1, &[&wanted, "value_too_large"]);
+        assert_contains(&done.stderr, &["1 keys are too large for this cluster, and 2 keys were imported"]);
         assert_eq!(server.ok(&["ls"]), "after\nsmall\n");
     }
     let done = server.metcd_with(&["import"], line(&"k".repeat(5000), "1").as_bytes());
-    assert!(done.code == 1 && done.stderr.contains("line 1, key kkk"), "{}", done.stderr);
+    done.reports(1, &["line 1, key kkk"]);
     let done = server.metcd_with(&["import"], line("", "1").as_bytes());
-    assert!(
-        done.code == 1 && done.stderr.contains("line 1: the key is empty"),
-        "{}",
-        done.stderr
-    );
+    done.reports(1, &["line 1: the key is empty"]);
 }
 
 /// Interrupts a running benchmark. Returns its exit code, stdout and stderr.

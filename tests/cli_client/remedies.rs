@@ -4,7 +4,7 @@ use std::fs::{self};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use metcd_harness::{ServerProcess, member_flags, request, serve_args};
+use metcd_harness::{ServerProcess, assert_contains, member_flags, request, serve_args};
 use serde_json::{Value, json};
 
 use crate::support::{Done, TIMEOUT, advised_commands, as_printed, free_port, metcd, nowhere, run, succeeds, until};
@@ -217,14 +217,10 @@ fn the_advice_after_a_quorum_loss_keeps_the_newest_writes() {
         panic!("{error}")
     };
     let table = run(as_printed(status, newest.dir.path()).env("METCD_ENDPOINTS", newest.url()), b"").text();
-    assert!(table.contains("APPLIED") && table.contains(&newest.url()), "{table}");
+    assert_contains(&table, &["APPLIED", &newest.url()]);
     newest.process.stop();
     let recovered = succeeds(&mut as_printed(&recover.replace("DIR", "data"), newest.dir.path()));
-    assert!(
-        recovered.stderr.contains("move their data directories away"),
-        "{}",
-        recovered.stderr
-    );
+    assert_contains(&recovered.stderr, &["move their data directories away"]);
     newest.start();
     newest.serves();
     shell(stale.dir.path(), "mv data before-recovery");
@@ -322,10 +318,9 @@ fn a_quota_per_child_replaces_one_of_too_many_quotas() {
     only.ok("quota remove app/0/");
     only.ok(set);
     only.ok("quota list");
-    assert!(
-        only.metcd(&format!("put app/0/a {}", "v".repeat(1000)))
-            .stderr
-            .contains("quota_exceeded")
+    assert_contains(
+        &only.metcd(&format!("put app/0/a {}", "v".repeat(1000))).stderr,
+        &["quota_exceeded"],
     );
     only.serves();
 }

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 
-use metcd_harness::{ServerProcess, free_ports, program};
+use metcd_harness::{ServerProcess, assert_contains, assert_lacks, free_ports, program};
 
 use crate::support::{Done, Running, Server, TIMEOUT, metcd, nowhere, run, until};
 
@@ -118,7 +118,7 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     curl("hello", &["-XPUT", "-d", "world"]);
     assert_eq!(ok(secure(&["get", "hello"])), "world");
     let nobody = here(&["--cacert", "secure/ca.pem", "--endpoints", &url(1), "get", "hello"]);
-    assert!(nobody.code == 1 && nobody.stderr.contains("unauthenticated"), "{}", nobody.stderr);
+    nobody.reports(1, &["unauthenticated"]);
     // Discovered members are verified with the same CA, but do not receive the token.
     until("the other members respond to an anonymous request", || {
         let done = secure(&["status"]);
@@ -136,10 +136,8 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
         (1..=3).all(|id| status.contains(&url(id))) && !status.contains("\"error\"")
     });
     let members = ok(secure(&["member", "list"]));
-    assert!(
-        members.contains(&format!("https://127.0.0.1:{}", ports[1])) && !members.contains("http://"),
-        "{members}"
-    );
+    assert_contains(&members, &[&format!("https://127.0.0.1:{}", ports[1])]);
+    assert_lacks(&members, &["http://"]);
     ok(secure(&["bench", "put", "-n", "100", "--connections", "2", "--keys", "10"]));
 
     // Use the settings of config/prometheus/secure.yml.
@@ -172,16 +170,12 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     // The error for a wrong scheme, CA or port includes the remedy.
     let plain = url(1).replace("https", "http");
     let rejected = here(&["--endpoints", &plain, "put", "hello", "nobody"]);
-    assert!(
-        rejected.code == 1 && rejected.stderr.contains(&format!("use {}", url(1))),
-        "{}",
-        rejected.stderr
-    );
+    rejected.reports(1, &[&format!("use {}", url(1))]);
     let open = Server::start();
     let secured = here(&["--endpoints", &open.url.replace("http", "https"), "get", "hello"]);
-    assert!(secured.code == 1 && secured.stderr.contains("use http://"), "{}", secured.stderr);
+    secured.reports(1, &["use http://"]);
     let unknown = here(&["--endpoints", &url(1), "get", "hello"]);
-    assert!(unknown.code == 1 && unknown.stderr.contains("--cacert"), "{}", unknown.stderr);
+    unknown.reports(1, &["--cacert"]);
     let status = here(&["--endpoints", &url(1), "status"]);
     let import = here(&["--endpoints", &open.url, "import", "--from-etcd", &url(1)]);
     for (done, remedy) in [
@@ -236,16 +230,14 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     };
     for url in [&url(1), &plain] {
         let reported = joins(url).expect("a remedy");
-        assert!(
-            reported.contains("--set cluster.join_ca=FILE") && !reported.contains("--cacert"),
-            "{reported}"
-        );
+        assert_contains(&reported, &["--set cluster.join_ca=FILE"]);
+        assert_lacks(&reported, &["--cacert"]);
     }
 
     // Add a member, then renew the certificates. Running members reload them automatically.
     let printed = ok(here(&["cert", "new", "secure", "--member", &member(4)]));
     let again = here(&["cert", "new", "secure", "--member", &member(4)]);
-    assert!(again.code == 2 && again.stderr.contains("already exists"), "{}", again.stderr);
+    again.reports(2, &["already exists"]);
     // The commands for the join token work as printed, also if their user exists.
     let (_, commands) = printed.split_once("join token for the new member:").expect(&printed);
     let script = format!(

@@ -16,7 +16,7 @@ fn import(server: &Server, name: &str, content: &str, flags: &[&str]) -> Done {
 
 #[track_caller]
 fn assert_written_once(server: &Server, done: &Done) {
-    assert!(done.code == 0 && done.stderr.contains("DEBUG is repeated"), "{}", done.stderr);
+    done.reports(0, &["DEBUG is repeated"]);
     let kv = server.json(&["get", "DEBUG"]);
     assert!(kv["value"] == "false" && kv["version"] == 1, "{kv}");
 }
@@ -60,7 +60,7 @@ fn settings_are_imported_up_to_their_limit_without_a_temporary_directory() {
     };
     let excess = format!("{full}\n");
     for done in [piped(&excess), import(&server, "large.env", &excess, &[])] {
-        assert!(done.code == 1 && done.stderr.contains("exceeds 64 MiB"), "{}", done.stderr);
+        done.reports(1, &["exceeds 64 MiB"]);
         assert_eq!(server.ok(&["ls"]), "");
     }
     assert_written_once(&server, &piped(&full));
@@ -101,7 +101,7 @@ fn a_reference_in_an_env_file_stays_text_and_causes_a_warning() {
     let server = Server::start();
     let done = import(&server, ".env", "HOST=db\nA='${HOST}'\nURL=\"first\n${HOST}\"\nB=$HOST\n", &[]);
     let warning = "is stored as text: replace it with its value, or put the value in single quotes (affected lines: 2, first in line 4)";
-    assert!(done.code == 0 && done.stderr.contains(warning), "{}", done.stderr);
+    done.reports(0, &[warning]);
     assert_eq!(server.ok(&["get", "URL"]), "first\n${HOST}");
 }
 
@@ -146,7 +146,7 @@ fn a_nested_file_is_stored_as_one_value_by_its_advice() {
         assert_eq!(server.ok(&["get", "KEY"]), content);
     }
     let forced = import(&server, "settings", yaml, &["--format=properties"]);
-    assert!(forced.code == 0 && forced.stderr.contains("looks like YAML"), "{}", forced.stderr);
+    forced.reports(0, &["looks like YAML"]);
     let flat = import(&server, "settings", "a.b=1\nempty:\nc: 2\n", &["--format=properties"]);
     assert_eq!((flat.code, &*flat.stderr), (0, ""));
 }

@@ -3,6 +3,8 @@
 use std::io::Write as _;
 use std::process::Stdio;
 
+use metcd_harness::assert_contains;
+
 use crate::support::{Running, Server, until};
 use crate::terminal::Terminal;
 
@@ -14,9 +16,7 @@ fn piped_script_is_executed_line_by_line() {
     assert_eq!((done.code, done.stderr.as_str()), (0, ""));
     let text = done.text();
     assert!(text.starts_with("revision 2\nhello-world\nrevision 3\n"), "{text}");
-    for part in ["a\nb c\n", "voter, leader", "ENDPOINT", "a b", "Ctrl-D"] {
-        assert!(text.contains(part), "{part}: {text}");
-    }
+    assert_contains(&text, &["a\nb c\n", "voter, leader", "ENDPOINT", "a b", "Ctrl-D"]);
     assert!(!text.contains("metcd> "), "no prompt into a pipe: {text}");
     server.fails(3, &["get", "never"]);
     assert_eq!(server.ok(&["get", "b c"]), "x\ny");
@@ -61,7 +61,7 @@ fn options_apply_per_line_and_errors_use_shell_syntax() {
         ("zzzzz", ": see help\n"),
     ] {
         let done = server.metcd_with(&["shell"], line.as_bytes());
-        assert!(done.code == 2 && done.stderr.contains(expected), "{}", done.stderr);
+        done.reports(2, &[expected]);
     }
 }
 

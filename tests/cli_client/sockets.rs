@@ -59,7 +59,7 @@ fn socket_replaces_the_port_and_only_the_file_of_a_crashed_member() {
             &mut command(dir, &serve(&format!("--data-dir other --listen-client unix://{path}"))),
             b"",
         );
-        assert!(other.code == 1 && other.stderr.contains(cause), "{}", other.stderr);
+        other.reports(1, &[cause]);
     }
     assert_eq!(std::fs::read(dir.join("file")).unwrap(), b"data");
 

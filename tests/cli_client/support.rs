@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, free_ports, member_flags, metcd_path, program, serve_args};
+use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, assert_contains, free_ports, member_flags, metcd_path, program, serve_args};
 
 pub use metcd_harness::{Done, Running, SOON, run, succeeds, until};
 pub use metcd_harness::{free_port, nowhere};
@@ -47,6 +47,13 @@ impl Server {
         let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
         let mut server = Server::with(free_port(), free_port(), &[&["--data-dir", &data_dir], flags].concat());
         server._dir = Some(dir);
+        server.ready();
+        server
+    }
+
+    /// Starts a member on these ports and waits until it is ready.
+    pub fn start_at(client: u16, peer: u16, args: &[&str]) -> Server {
+        let server = Server::with(client, peer, args);
         server.ready();
         server
     }
@@ -124,6 +131,12 @@ impl Server {
         done.text()
     }
 
+    pub fn put_each(&self, keys: &[&str], value: &str) {
+        for &key in keys {
+            self.ok(&["put", key, value]);
+        }
+    }
+
     /// Returns the table of `metcd status`, and asserts that stderr has at most a warning about the quorum.
     pub fn status(&self) -> String {
         let done = self.metcd(&["status"]);
@@ -146,6 +159,12 @@ impl Server {
         assert!(is_one_error(&done.stderr), "{args:?}: {}", done.stderr);
         done.stderr
     }
+
+    /// Like [`fails`](Self::fails), and asserts that the error contains `passage`.
+    #[track_caller]
+    pub fn fails_with(&self, code: i32, args: &[&str], passage: &str) {
+        assert_contains(&self.fails(code, args), &[passage]);
+    }
 }
 
 /// Returns the commands that a message advises.
@@ -167,4 +186,9 @@ pub fn as_printed(line: &str, dir: &std::path::Path) -> Command {
     let mut shell = program("/bin/sh");
     shell.env_clear().args(["-c", &script, metcd_path()]).current_dir(dir);
     shell
+}
+
+/// Encodes text as UTF-16 with a byte-order mark, as some Windows editors do.
+pub fn marked_utf16(text: &str) -> Vec<u8> {
+    format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
 }

@@ -1,14 +1,14 @@
 //! `import` of CSV and of hand-written JSON lines.
 
 use crate::import::{clear, imports, rejects};
-use crate::support::Server;
+use crate::support::{Server, marked_utf16};
 
 const CSV: &[&str] = &["--format", "csv"];
 
 #[test]
 fn spreadsheet_dialects_yield_the_same_keys() {
     let server = Server::start();
-    let utf16: Vec<u8> = "\u{feff}a\t1,5\r\nb\tä €\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16 = marked_utf16("a\t1,5\r\nb\tä €\r\n");
     for (input, warning) in [
         ("a,\"1,5\"\nb,ä €".as_bytes(), ""),
         ("\u{feff}a,\"1,5\",\r\n,,\r\n\r\nb,ä €,\r\n,,\r\n".as_bytes(), ""),

@@ -270,9 +270,7 @@ fn shell_stores_json_and_backslashes_verbatim() {
 #[test]
 fn deleting_all_keys_prints_an_undo_command() {
     let server = Server::start();
-    for key in ["a", "b/1", "b/2"] {
-        server.ok(&["put", key, "1"]);
-    }
+    server.put_each(&["a", "b/1", "b/2"], "1");
     let done = server.metcd(&["del", "--prefix", "", "--yes"]);
     assert_eq!((done.code, done.text().as_str()), (0, "deleted 3, revision 5\n"));
     let undo = "metcd restore --revision 4 --prefix '' --yes";

@@ -1,5 +1,7 @@
 //! Misspelled environment variables in each kind of command.
 
+use metcd_harness::assert_contains;
+
 use crate::support::{Done, Server, metcd, run};
 
 /// Runs a command in an empty directory, which has only an empty `c.toml`. Also returns the number of files that it has created.
@@ -63,7 +65,7 @@ fn misspelled_endpoints_do_not_select_the_default_endpoint() {
     for name in ["METCD_ENDPOINT", "METCD__ENDPOINTS", "METCD_ENDPIONTS", "METCD_URL", "METCD_HOST"] {
         for other in ["http://127.0.0.1:1", "127.0.0.2"] {
             let error = get(&[(name, other)]);
-            assert!(error.contains(name) && error.contains("rename it to METCD_ENDPOINTS"), "{error}");
+            assert_contains(&error, &[name, "rename it to METCD_ENDPOINTS"]);
         }
         for same in ["", "localhost", "0.0.0.0", "http://127.0.0.1:3379/"] {
             assert_eq!(get(&[(name, same)]), get(&[]), "{name}={same}");
@@ -75,9 +77,5 @@ fn misspelled_endpoints_do_not_select_the_default_endpoint() {
         get(&[])
     );
     let (checked, _) = with(&[("METCD_ENDPOINT", "127.0.0.2")], "config check c.toml");
-    assert!(
-        checked.text().contains("client commands fail: METCD_ENDPOINT"),
-        "{}",
-        checked.text()
-    );
+    assert_contains(&checked.text(), &["client commands fail: METCD_ENDPOINT"]);
 }

@@ -36,6 +36,14 @@ async fn registered_becomes(cluster: &Cluster, requested: u64, id: u64, url: &st
     .await;
 }
 
+async fn warns_with_remedy(node: &Node, warning: &str) {
+    soon("a warning with the remedy", async || {
+        let log = node.log_text();
+        log.contains(warning) && log.contains("--advertise-peer-url")
+    })
+    .await;
+}
+
 /// The leader reaches the joining member and gets piggybacked responses, but the member's own requests fail. Promoting it to second voter
 /// would cause a quorum loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -45,11 +53,7 @@ async fn joining_member_is_promoted_only_once_it_reaches_the_leader() {
     set_peer_flags(cluster.node(1), port, Some(&nowhere()), &[]);
     cluster.start_member(1).await;
     cluster.joiner(Some(2)).start();
-    soon("a warning with the remedy", async || {
-        let log = cluster.node(1).log_text();
-        log.contains("cannot reach this member") && log.contains("--advertise-peer-url")
-    })
-    .await;
+    warns_with_remedy(cluster.node(1), "cannot reach this member").await;
     // At first, the error can be that the member lags or has not responded yet.
     soon("reachability to be the only obstacle", async || {
         let (status, response) = cluster.call(Method::POST, 1, "/members/2/promote", None).await;
@@ -83,11 +87,7 @@ async fn unreachable_joining_member_warns_and_joins_after_its_address_is_fixed()
     let (port, url) = (cluster.joiner(Some(2)).peer_port, cluster.node(2).peer_url.clone());
     set_peer_flags(cluster.node(2), port, Some(&nowhere()), &[]);
     cluster.node(2).start();
-    soon("a warning with the remedy", async || {
-        let log = cluster.node(2).log_text();
-        log.contains("no leader has reached this member") && log.contains("--advertise-peer-url")
-    })
-    .await;
+    warns_with_remedy(cluster.node(2), "no leader has reached this member").await;
     cluster.stop(2).await;
     set_peer_flags(cluster.node(2), port, Some(&url), &[]);
     cluster.start_member(2).await;
@@ -126,9 +126,7 @@ async fn sole_member_updates_its_address_at_startup() {
         std::fs::read_to_string(&advertised).ok()?.contains(&second).then_some(())
     })
     .await;
-    let (status, response) = cluster
-        .call(Method::PATCH, 1, "/members/1", Some(json!({ "peer_url": first })))
-        .await;
+    let (status, response) = cluster.patch(1, "/members/1", json!({ "peer_url": first })).await;
     assert_eq!(status, 200, "{response}");
     cluster.stop(1).await;
     cluster.start_member(1).await;
@@ -145,11 +143,7 @@ async fn two_voters_of_whom_one_does_not_reach_the_other() -> (Cluster, Vec<Stri
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     set_peer_flags(cluster.node(1), free_port(), None, &members);
     cluster.nodes.iter_mut().for_each(|node| node.start());
-    soon("a warning with the remedy", async || {
-        let log = cluster.node(1).log_text();
-        log.contains("cannot reach this member") && log.contains("--advertise-peer-url")
-    })
-    .await;
+    warns_with_remedy(cluster.node(1), "cannot reach this member").await;
     (cluster, members)
 }
 
@@ -196,9 +190,7 @@ fn new_addresses(cluster: &Cluster) -> (Vec<u16>, Vec<String>) {
 async fn cluster_restarts_after_all_addresses_change() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     assert!(cluster.put(1, "k", "from before").await.unwrap().is_success());
-    for id in cluster.ids() {
-        cluster.node(id).kill();
-    }
+    cluster.kill_all();
     let (ports, members) = new_addresses(&cluster);
     for (id, &port) in (1..).zip(&ports) {
         set_peer_flags(cluster.node(id), port, None, &members);
@@ -225,11 +217,9 @@ async fn acknowledged_peer_url_is_used_after_a_crash_without_a_leader() {
     for (wal, store) in [("sled", "memory"), ("raft-engine", "sled")] {
         let mut cluster = Cluster::start(Setup::of(3).engines(wal, store)).await;
         let url = nowhere();
-        let (status, response) = cluster.call(Method::PATCH, 1, "/members/3", Some(json!({ "peer_url": url }))).await;
+        let (status, response) = cluster.patch(1, "/members/3", json!({ "peer_url": url })).await;
         assert_eq!(status, 200, "{response}");
-        for id in cluster.ids() {
-            cluster.node(id).kill();
-        }
+        cluster.kill_all();
         let start = cluster.node(1).log_text().len();
         cluster.node(1).start();
         let line = eventually("member 3 to be reported as unreachable", SOON, async || {
@@ -278,9 +268,7 @@ async fn outdated_member_list_does_not_revert_an_address_update() {
     let mut cluster = Cluster::start(Setup::of(3).proxied()).await;
     // The member is reachable both directly and through the proxy that it advertises.
     let direct = format!("http://127.0.0.1:{}", cluster.node(2).peer_port);
-    let (status, response) = cluster
-        .call(Method::PATCH, 1, "/members/2", Some(json!({ "peer_url": direct })))
-        .await;
+    let (status, response) = cluster.patch(1, "/members/2", json!({ "peer_url": direct })).await;
     assert_eq!(status, 200, "{response}");
     cluster.stop(2).await;
     cluster.start_member(2).await;

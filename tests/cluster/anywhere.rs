@@ -42,12 +42,8 @@ async fn rule_14_idempotency_key_works_across_members_leaders_and_restarts() {
     assert_eq!(keyed_put(&cluster, other, "k", "second").await.0, 422);
     cluster.node(leader).start();
     cluster.all_ready().await;
-    for id in 1..=3 {
-        cluster.node(id).kill();
-    }
-    for id in 1..=3 {
-        cluster.node(id).start();
-    }
+    cluster.kill_each(1..=3);
+    cluster.start_each(1..=3);
     cluster.all_ready().await;
     for id in 1..=3 {
         assert_eq!(
@@ -248,7 +244,7 @@ type Mutation = (Method, &'static str, &'static str, &'static str);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_14_every_mutation_replays_its_response_after_all_members_were_killed() {
-    let mut cluster = Cluster::start(Setup::of(3).set("raft.snapshot_entries=5").set("raft.keep_entries=1")).await;
+    let mut cluster = Cluster::start(Setup::of(3).snapshots(5, 1)).await;
     for key in ["old", "gone", "range/1", "range/2"] {
         assert!(cluster.put(1, key, "v").await.unwrap().is_success());
     }
@@ -271,9 +267,7 @@ async fn rule_14_every_mutation_replays_its_response_after_all_members_were_kill
         first.push(response);
     }
     let (_, before) = cluster.call(Method::GET, 1, "/v1/hash", None).await;
-    for node in &mut cluster.nodes {
-        node.kill();
-    }
+    cluster.kill_all();
     cluster.start_all().await;
     for (n, (mutation, _)) in mutations.iter().enumerate() {
         let (requested, key) = ((n as u64 + 1) % 3 + 1, format!("once-{n}"));

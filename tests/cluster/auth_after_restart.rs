@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use metcd_harness::{Cluster, SOON, Setup, soon};
+use metcd_harness::{Cluster, Setup, soon};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -91,12 +91,11 @@ async fn a_member_that_was_stopped_during_a_change_catches_up_before_it_serves()
     let (mut cluster, _) = cluster_with_root(Setup::of(3).proxied()).await;
     cluster.have_lead(1, 1).await;
     cluster.same_content(&[1, 3]).await;
-    cluster.node(3).terminate();
-    cluster.node(3).ended(SOON).await;
+    cluster.node(3).shut_down().await;
     admin(&cluster, "", "PUT /v1/auth?timeout=60s", json!({ "enabled": true })).await;
     cluster.links.isolate(3, &[1, 2]);
     // The member waits for two election timeouts, which must be longer than this test.
-    cluster.node(3).add_args(&["--set", "raft.election_ticks=1000"]);
+    cluster.node(3).set("raft.election_ticks=1000");
     cluster.node(3).start();
     for code in ["no_leader", "unauthenticated"] {
         soon(code, async || {

@@ -13,11 +13,12 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use metcd_harness::{Cluster, SOON, Setup, client, eventually, free_port};
+use metcd_harness::{Cluster, SOON, Setup, client, eventually, free_port, in_time};
 use reqwest::Method;
 use serde_json::json;
 
 use crate::gateway::Gateway;
+use crate::support::open_watch;
 
 const PAGE: &str = include_str!("../../docs/load-balancers.md");
 
@@ -98,12 +99,7 @@ async fn assert_transparent(cluster: &mut Cluster, gateway: &Gateway) {
     let page = client().put(format!("{url}/page")).header("origin", &url).send().await.unwrap();
     assert_eq!(page.status(), 201);
 
-    let mut watch = client()
-        .get(format!("{url}/v1/watch?key=watched"))
-        .timeout(SOON * 10)
-        .send()
-        .await
-        .unwrap();
+    let mut watch = open_watch(&format!("{url}/v1/watch?key=watched")).await;
     read_until(&mut watch, "event: open").await;
     assert_eq!(cluster.put(1, "watched", "now").await.unwrap(), 201);
     read_until(&mut watch, "\"now\"").await;
@@ -214,7 +210,7 @@ async fn default_nginx_does_not_buffer_streams() {
             .get(format!("{}/v1/watch?key=a", gateway.url()))
             .timeout(SOON * 10)
             .header("accept", accept);
-        let mut watch = tokio::time::timeout(SOON, watch.send()).await.expect("response headers").unwrap();
+        let mut watch = in_time("response headers", watch.send()).await.unwrap();
         read_until(&mut watch, open).await;
         cluster.put(1, "a", accept).await.unwrap();
         read_until(&mut watch, accept).await;
@@ -247,12 +243,7 @@ async fn varnish_as_documented_serves_current_values() {
     // Request coalescing must not block the second watch.
     let mut watches = Vec::new();
     for _ in 0..2 {
-        let mut watch = client()
-            .get(format!("{}/v1/watch?key=a", gateway.url()))
-            .timeout(SOON * 10)
-            .send()
-            .await
-            .unwrap();
+        let mut watch = open_watch(&format!("{}/v1/watch?key=a", gateway.url())).await;
         read_until(&mut watch, "event: open").await;
         watches.push(watch);
     }
@@ -273,16 +264,15 @@ async fn grpc(port: u16, method: &str, message: &[u8], streaming: bool) -> Incom
     let request = http::Request::post(format!("http://127.0.0.1:{port}/etcdserverpb.{method}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers");
-    let response = tokio::time::timeout(SOON, sender.send_request(request.body(body).unwrap()))
+    let response = in_time("a response", sender.send_request(request.body(body).unwrap()))
         .await
-        .unwrap()
         .unwrap();
     assert_eq!(response.status(), 200, "{method}");
     response.into_body()
 }
 
 async fn next_data(body: &mut Incoming) -> bytes::Bytes {
-    let frame = tokio::time::timeout(SOON, body.frame()).await.expect("a frame in time");
+    let frame = in_time("a frame in time", body.frame()).await;
     frame.expect("an open stream").unwrap().into_data().expect("data")
 }
 

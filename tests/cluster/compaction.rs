@@ -70,7 +70,7 @@ async fn delete_and_compaction_free_disk_space() {
         assert!(cluster.put(1, &format!("k{key}"), &value).await.unwrap().is_success());
     }
     soon("a snapshot with most of the data", async || snapshot_bytes(&dir) > 17_500_000).await;
-    let (status, _) = cluster.call(reqwest::Method::DELETE, 1, "/v1/kv?prefix=k", None).await;
+    let (status, _) = cluster.delete(1, "/v1/kv?prefix=k").await;
     assert_eq!(status, 200);
     let revision = cluster.status(1).await["revision"].clone();
     let (status, _) = cluster.post(1, "/v1/compact", json!({ "revision": revision })).await;

@@ -28,16 +28,10 @@ async fn check(cluster: &Cluster, keys: &[&str]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compressed_values_survive_an_upgrade_a_crash_a_snapshot_transfer_and_a_restore() {
     for store in stores_or("memory") {
-        let setup = Setup::of(3)
-            .engines("sled", store)
-            .set("raft.snapshot_entries=10")
-            .set("raft.keep_entries=2");
+        let setup = Setup::of(3).engines("sled", store).snapshots(10, 2);
         let mut cluster = Cluster::prepare(setup).await;
         cluster.node(3).add_env("METCD__CLUSTER__FEATURE_LEVEL", "3");
-        for id in cluster.ids() {
-            cluster.node(id).start();
-        }
-        cluster.all_ready().await;
+        cluster.start_all().await;
         write(&cluster, 1, "before").await;
 
         cluster.node(3).kill();
@@ -66,13 +60,8 @@ async fn compressed_values_survive_an_upgrade_a_crash_a_snapshot_transfer_and_a_
         .await;
         cluster.start_member(3).await;
         write(&cluster, 3, "replayed").await;
-        for id in cluster.ids() {
-            cluster.node(id).kill();
-        }
-        for id in cluster.ids() {
-            cluster.node(id).start();
-        }
-        cluster.all_ready().await;
+        cluster.kill_all();
+        cluster.start_all().await;
         let keys = ["before", "put", "txn", "replayed"];
         check(&cluster, &keys).await;
         assert!(cluster.status(1).await["store"]["bytes"].as_u64() > Some(4 * VALUE_BYTES as u64));

@@ -3,10 +3,9 @@
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::time::{Duration, Instant};
 
-use metcd_harness::{Cluster, SOON, Setup, eventually, noise, not_tested, soon};
+use metcd_harness::{Cluster, SOON, Setup, assert_lacks, eventually, in_time, noise, not_tested, soon};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 /// Sends a request and reads until the response headers are complete or the connection closes.
 async fn ask(port: u16, request: &str) -> (TcpStream, String) {
@@ -15,10 +14,7 @@ async fn ask(port: u16, request: &str) -> (TcpStream, String) {
     let _ = stream.write_all(request.as_bytes()).await;
     let mut response = Vec::new();
     while !response.windows(4).any(|end| end == b"\r\n\r\n") {
-        match timeout(SOON, stream.read_buf(&mut response))
-            .await
-            .expect("a response or a closed connection")
-        {
+        match in_time("a response or a closed connection", stream.read_buf(&mut response)).await {
             Ok(0) | Err(_) => break,
             Ok(_) => {}
         }
@@ -43,10 +39,7 @@ async fn write_much(cluster: &Cluster, round: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connections_cannot_exhaust_the_descriptors_of_the_log() {
     for (wal, store) in [("sled", "memory"), ("raft-engine", "sled")] {
-        let setup = Setup::of(1)
-            .engines(wal, store)
-            .set("raft.snapshot_entries=100")
-            .set("raft.keep_entries=10");
+        let setup = Setup::of(1).engines(wal, store).snapshots(100, 10);
         let mut cluster = Cluster::prepare(setup).await;
         cluster.node(1).open_files = Some("-n 256".into());
         cluster.node(1).start();
@@ -114,7 +107,7 @@ async fn aborted_http_1_0_list_or_backup_does_not_look_complete() {
         let request = format!("GET {path}\r\nhost: localhost\r\n\r\n");
         let (mut whole, _) = ask(port, &request).await;
         let mut rest = Vec::new();
-        timeout(SOON, whole.read_to_end(&mut rest)).await.unwrap().expect("a clean close");
+        in_time("the end", whole.read_to_end(&mut rest)).await.expect("a clean close");
         assert!(rest.len() > 4_000_000, "{} bytes", rest.len());
         let (stream, response) = ask(port, &request).await;
         assert!(response.contains(" 200 "), "{response}");
@@ -123,7 +116,7 @@ async fn aborted_http_1_0_list_or_backup_does_not_look_complete() {
     cluster.node(1).kill();
     for mut stream in broken {
         let mut rest = Vec::new();
-        let end = timeout(SOON, stream.read_to_end(&mut rest)).await.unwrap();
+        let end = in_time("the end", stream.read_to_end(&mut rest)).await;
         assert_eq!(
             end.map_err(|error| error.kind()),
             Err(ErrorKind::ConnectionReset),
@@ -174,11 +167,7 @@ async fn data_directory_on_tmpfs_logs_a_warning_at_every_start() {
     };
     let data_dir = directory.path().join("data").display().to_string();
     let mut cluster = Cluster::start(Setup::of(1)).await;
-    assert!(
-        !cluster.node(1).log_text().contains("which is memory"),
-        "{}",
-        cluster.node(1).log_text()
-    );
+    assert_lacks(&cluster.node(1).log_text(), &["which is memory"]);
     cluster.node(1).kill();
     cluster.node(1).set_arg("--data-dir", &data_dir);
     for start in 1..=2 {

@@ -2,10 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use metcd_harness::load::{Record, Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
+use metcd_harness::load::{Record, Writers, check, check_each};
+use metcd_harness::{Cluster, SOON, Setup, eventually, in_time, soon};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+
+use crate::support::until_leaderless;
 
 const WRITERS: usize = 32;
 
@@ -70,13 +72,7 @@ async fn rule_1_member_applies_a_write_before_acknowledging_it() {
     for round in 0..30 {
         let (writer, next) = (round % 3 + 1, (round + 1) % 3 + 1);
         let value = format!("v{round}");
-        let put = cluster
-            .http
-            .put(format!("{}/k", cluster.url(writer)))
-            .body(value.clone())
-            .send()
-            .await
-            .unwrap();
+        let put = cluster.send_put(writer, "k", &value).await.unwrap();
         assert!(put.status().is_success(), "{put:?}");
         let revision = put.headers()["metcd-revision"].to_str().unwrap();
         // The write is immediately visible locally. On a lagging member, `min_revision` makes it visible.
@@ -118,9 +114,7 @@ async fn kill_of_the_leader_under_load_fails_no_request_and_loses_no_acknowledge
         cluster.node(leader).kill();
         writers.progress(500).await;
         let record = writers.stop().await;
-        for &id in &ids {
-            check(&cluster, id, "w", &record).await;
-        }
+        check_each(&cluster, &ids, "w", &record).await;
         cluster.start_member(leader).await;
         check(&cluster, leader, "w", &record).await;
         cluster.same_content(&cluster.ids()).await;
@@ -175,10 +169,7 @@ async fn rule_16_paused_ex_leader_serves_no_stale_read() {
         cluster.node(leader).resume();
         for mut read in reads {
             let mut response = String::new();
-            tokio::time::timeout(SOON, read.read_to_string(&mut response))
-                .await
-                .unwrap()
-                .unwrap();
+            in_time("a response", read.read_to_string(&mut response)).await.unwrap();
             assert!(response.ends_with("\r\n\r\nnew"), "{response}");
         }
         check(&cluster, leader, "w", &record).await;
@@ -230,7 +221,7 @@ async fn rule_16_paused_ex_leader_does_not_renew_a_revoked_lease() {
 
         cluster.node(leader).pause();
         let path = format!("/v1/leases/{lease}?timeout=60s");
-        let (status, revoked) = cluster.call(reqwest::Method::DELETE, ids[0], &path, None).await;
+        let (status, revoked) = cluster.delete(ids[0], &path).await;
         assert_eq!(status, 200, "{revoked}");
         // Loopback delivers immediately, so the requests are waiting on accepted connections when the former leader resumes.
         for connection in &mut connections {
@@ -303,9 +294,7 @@ async fn acknowledged_writes_survive_a_crash_of_all_members() {
         let prefix = format!("r{round}-");
         let writers = Writers::start(&cluster.urls(), WRITERS, &prefix);
         writers.progress(300).await;
-        for node in &mut cluster.nodes {
-            node.kill();
-        }
+        cluster.kill_all();
         let record = writers.stop().await;
         let begun = Instant::now();
         cluster.start_all().await;
@@ -349,9 +338,7 @@ async fn rule_19_starting_member_returns_the_acknowledged_value_or_an_error() {
         }
         assert!(cluster.put(1, &new, &value).await.unwrap().is_success());
         assert!(cluster.put(2, "k", &value).await.unwrap().is_success());
-        for node in &mut cluster.nodes {
-            node.kill();
-        }
+        cluster.kill_all();
         for node in &mut cluster.nodes {
             node.start();
         }
@@ -404,9 +391,7 @@ async fn the_last_member_stops_with_a_proposal() -> bool {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let (others, _) = others(&cluster, leader);
-    for id in others {
-        cluster.node(id).kill();
-    }
+    cluster.kill_each(others);
     let put = |key: &str| {
         let request = cluster.http.put(format!("{}/{key}?timeout=60s", cluster.url(leader))).body("v");
         tokio::spawn(async move {
@@ -418,10 +403,7 @@ async fn the_last_member_stops_with_a_proposal() -> bool {
     };
     // The first write is proposed before the leader detects the quorum loss. The second arrives after it steps down and is never proposed.
     let proposed = put("early");
-    soon("the leader of a minority to step down", async || {
-        cluster.status(leader).await["leader"].is_null()
-    })
-    .await;
+    until_leaderless("the leader of a minority to step down", &cluster, leader).await;
     let pending = cluster.status(leader).await["proposals_pending"].as_u64();
     let waiting = put("late");
     let read = cluster.http.get(format!("{}/late?timeout=60s", cluster.url(leader)));
@@ -529,9 +511,7 @@ async fn five_members_tolerate_two_failures() {
         cluster.node(leader).kill();
         writers.progress(500).await;
         let record = writers.stop().await;
-        for id in rest {
-            check(&cluster, id, "w", &record).await;
-        }
+        check_each(&cluster, &rest, "w", &record).await;
         cluster.node(leader).start();
         cluster.node(second).start();
         cluster.all_ready().await;

@@ -23,7 +23,7 @@ async fn of_peer(cluster: &Cluster, requested: u64, name: &str, id: u64) -> Opti
 async fn metrics_report_lag_and_snapshot_catch_up() {
     const INSTALLED: &str = "metcd_snapshot_duration_seconds_count{kind=\"install\"}";
     const SENT: &str = "metcd_snapshot_duration_seconds_count{kind=\"send\"}";
-    let setup = Setup::of(3).steady().set("raft.snapshot_entries=100").set("raft.keep_entries=20");
+    let setup = Setup::of(3).steady().snapshots(100, 20);
     let mut cluster = Cluster::start(setup).await;
     let leader = cluster.leader().await;
     let (away, here) = (leader % 3 + 1, (leader + 1) % 3 + 1);

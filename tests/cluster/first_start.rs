@@ -1,6 +1,7 @@
 //! The first start of an empty or restored directory, in each start order: at most one cluster acknowledges writes.
 
 use metcd_harness::{Cluster, SOON, ServerProcess, Setup, eventually, metcd_path, nowhere, program, soon};
+use metcd_server::datadir::origin::Claim;
 use serde_json::{Value, json};
 
 use crate::identity::{back_up, is_blocked, join, metcd, recover, restore, serves_with_a_warning, standalone, start_with, waits};
@@ -52,9 +53,7 @@ async fn grown(setup: Setup) -> Cluster {
 fn require_own_secret(cluster: &mut Cluster, id: u64) {
     let secret = cluster.dir().join(format!("secret{id}"));
     std::fs::write(&secret, metcd(&["cert", "secret"]).lines().next().unwrap()).unwrap();
-    cluster
-        .node(id)
-        .add_args(&["--set", &format!("tls.peer.secret_file={}", secret.display())]);
+    cluster.node(id).set(&format!("tls.peer.secret_file={}", secret.display()));
 }
 
 async fn add_member(cluster: &mut Cluster, id: u64) -> Value {
@@ -91,7 +90,7 @@ async fn response_to_an_addition_has_a_command_that_works_with_peer_tls_and_user
             std::fs::write(dir.join("root token"), &token).unwrap();
             std::fs::write(dir.join("peer's secret"), metcd(&["cert", "secret"]).lines().next().unwrap()).unwrap();
             for (key, file) in [("auth.root_token_file", "root token"), ("tls.peer.secret_file", "peer's secret")] {
-                cluster.node(1).add_args(&["--set", &format!("{key}={}", dir.join(file).display())]);
+                cluster.node(1).set(&format!("{key}={}", dir.join(file).display()));
             }
         }
         cluster.start_member(1).await;
@@ -124,9 +123,7 @@ async fn first_member_of_a_grown_cluster_is_replaced_in_both_start_orders() {
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     cluster.wipe(1);
     cluster.start_member(1).await;
-    for id in [2, 3] {
-        cluster.node(id).start();
-    }
+    cluster.start_each([2, 3]);
     has_value(&cluster, 1, "v").await;
     voters_are(&cluster, 2, &[2, 3, 5]).await;
 }
@@ -139,9 +136,7 @@ async fn new_cluster_with_keys_stops_until_the_operator_decides() {
     cluster.wipe(1);
     standalone(&mut cluster, 1, "new").await;
     assert_ne!(cluster_id(&cluster, 1).await, old);
-    for id in [2, 3] {
-        cluster.node(id).start();
-    }
+    cluster.start_each([2, 3]);
     is_blocked(&mut cluster, 1, "lists the address of member 1").await;
     has_value(&cluster, 2, "v").await;
     let claim = cluster.node(1).data_dir.join("listed-by.toml");
@@ -176,14 +171,9 @@ async fn two_empty_members_wait_for_the_member_with_the_data() {
     assert!(cluster.put(3, "k", "old").await.unwrap().is_success());
     all_registered(&mut cluster).await;
     // A graceful shutdown records the commit index.
-    cluster.node(3).terminate();
-    cluster.node(3).ended(SOON).await;
-    for id in [1, 2] {
-        cluster.wipe(id);
-    }
-    for id in [1, 2] {
-        cluster.node(id).start();
-    }
+    cluster.node(3).shut_down().await;
+    cluster.wipe_each([1, 2]);
+    cluster.start_each([1, 2]);
     for id in [1, 2] {
         waits(&mut cluster, id, "Missing members: 3.").await;
     }
@@ -200,18 +190,14 @@ async fn two_empty_members_wait_for_the_member_with_the_data() {
 #[tokio::test]
 async fn new_cluster_waits_for_its_witness_and_a_restart_waits_for_nobody() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
-    cluster.node(3).add_args(&["--set", "node.witness=true"]);
-    for id in [1, 2] {
-        cluster.node(id).start();
-    }
+    cluster.node(3).set("node.witness=true");
+    cluster.start_each([1, 2]);
     waits(&mut cluster, 1, "Missing members: 3.").await;
     cluster.node(3).start();
     cluster.all_ready().await;
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
     cluster.nodes.iter_mut().for_each(|node| node.kill());
-    for id in [1, 2] {
-        cluster.node(id).start();
-    }
+    cluster.start_each([1, 2]);
     has_value(&cluster, 2, "v").await;
 }
 
@@ -220,17 +206,12 @@ async fn majority_of_empty_members_yields_to_the_member_with_the_data() {
     let mut cluster = with_etcds_flags().await;
     all_registered(&mut cluster).await;
     let old = cluster_id(&cluster, 3).await;
-    for id in [1, 2] {
-        cluster.wipe(id);
-    }
-    cluster.node(1).start();
-    assert_eq!(cluster.node(1).ended(SOON).await.code(), Some(1));
+    cluster.wipe_each([1, 2]);
+    assert_eq!(cluster.node(1).run_to_exit().await, Some(1));
     cluster.logs(1, "knows member 1 with another data directory").await;
 
     cluster.node(3).kill();
-    for id in [1, 2] {
-        cluster.node(id).start();
-    }
+    cluster.start_each([1, 2]);
     cluster.all_ready().await;
     assert_ne!(cluster_id(&cluster, 1).await, old);
     cluster.node(3).start();
@@ -255,14 +236,9 @@ async fn survivor_without_a_quorum_does_not_stop_a_cluster_with_writes_and_keeps
     assert!(cluster.put(3, "k", "old").await.unwrap().is_success());
     all_registered(&mut cluster).await;
     // A graceful shutdown records the commit index.
-    cluster.node(3).terminate();
-    cluster.node(3).ended(SOON).await;
-    for id in [1, 2] {
-        cluster.wipe(id);
-    }
-    for id in [1, 2] {
-        cluster.node(id).start();
-    }
+    cluster.node(3).shut_down().await;
+    cluster.wipe_each([1, 2]);
+    cluster.start_each([1, 2]);
     cluster.all_ready().await;
     assert!(cluster.put(1, "k", "new").await.unwrap().is_success());
     has_value(&cluster, 2, "new").await;
@@ -354,9 +330,7 @@ async fn empty_initial_member_that_starts_first_waits_and_is_replaced() {
     waits(&mut cluster, 2, "Missing members: 1, 3").await;
     assert!(metcd(&["status", "-o", "json", "--endpoints", &cluster.url(2)]).contains("Missing members"));
     assert!(cluster.get(2, "metrics").await.1.contains("metcd_ready 0\n"));
-    for id in [1, 3] {
-        cluster.node(id).start();
-    }
+    cluster.start_each([1, 3]);
     voters_are(&cluster, 1, &[1, 3, 4]).await;
     has_value(&cluster, 2, "v").await;
 }
@@ -365,9 +339,7 @@ async fn empty_initial_member_that_starts_first_waits_and_is_replaced() {
 async fn two_of_three_members_with_etcds_flags_have_every_feature_and_the_third_follows() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
     (1..=3).for_each(|id| cluster.use_etcds_flags(id));
-    for id in [2, 3] {
-        cluster.node(id).start();
-    }
+    cluster.start_each([2, 3]);
     cluster.all_ready().await;
     let status = cluster.status(2).await;
     assert_eq!(status["feature_level"], status["own_feature_level"]);
@@ -385,9 +357,7 @@ async fn unidentified_server_at_a_listed_address_prevents_the_creation() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
     require_own_secret(&mut cluster, 1);
     standalone(&mut cluster, 1, "v").await;
-    for id in [2, 3] {
-        cluster.node(id).start();
-    }
+    cluster.start_each([2, 3]);
     for id in [2, 3] {
         waits(
             &mut cluster,
@@ -411,12 +381,12 @@ async fn added_member_with_other_tls_settings_creates_no_cluster() {
         add_member(&mut cluster, 2).await;
         // Member 3 delays the decision of member 2, so that the test does not depend on the time of the first contact.
         let future = format!("cluster.future_peers={}", cluster.node(3).peer_url);
-        cluster.node(2).add_args(&["--set", &future]);
+        cluster.node(2).set(&future);
         start_with(&mut cluster, 2, &[]);
         waits(&mut cluster, 2, "cluster.future_peers").await;
         let settings = cluster.node(2).values_of("--set");
         let tls = settings.iter().filter(|setting| setting.starts_with("tls."));
-        tls.for_each(|setting| cluster.node(3).add_args(&["--set", setting]));
+        tls.for_each(|setting| cluster.node(3).set(setting));
         cluster.node(3).add_args(&["--join", &nowhere()]);
         start_with(&mut cluster, 3, &[]);
         waits(&mut cluster, 2, "a server with other TLS settings").await;
@@ -427,15 +397,13 @@ async fn added_member_with_other_tls_settings_creates_no_cluster() {
 async fn member_with_future_peers_creates_a_cluster_only_if_all_are_empty() {
     let mut cluster = Cluster::prepare(Setup::of(2)).await;
     let future = format!("cluster.future_peers={}", cluster.node(2).peer_url);
-    cluster.node(1).add_args(&["--set", &future]);
+    cluster.node(1).set(&future);
     start_with(&mut cluster, 1, &[]);
     waits(&mut cluster, 1, "cluster.future_peers").await;
     join(&mut cluster, 2, 1);
     voters_are(&cluster, 2, &[1, 2]).await;
 
-    for id in [1, 2] {
-        cluster.wipe(id);
-    }
+    cluster.wipe_each([1, 2]);
     cluster.node(2).drop_args("--join");
     standalone(&mut cluster, 2, "v").await;
     cluster.node(1).start();
@@ -449,7 +417,7 @@ async fn each_restore_of_one_backup_is_another_cluster_and_its_witness_has_no_va
     standalone(&mut cluster, 1, VALUE).await;
     let mut ids = vec![cluster_id(&cluster, 1).await];
     let file = back_up(&mut cluster, "backup");
-    cluster.node(3).add_args(&["--set", "node.witness=true"]);
+    cluster.node(3).set("node.witness=true");
     let mut last_revision = 0;
     for is_witness_restored in [true, false] {
         restore(&mut cluster, 1, &file, &[1, 2, 3]);
@@ -501,9 +469,7 @@ async fn restored_member_yields_to_its_old_cluster_only_if_that_can_write() {
     cluster.node(2).start();
     is_blocked(&mut cluster, 1, "lists the address of member 1").await;
 
-    for id in [2, 3] {
-        cluster.wipe(id);
-    }
+    cluster.wipe_each([2, 3]);
     for id in [2, 3] {
         join(&mut cluster, id, 1);
     }
@@ -530,12 +496,7 @@ async fn stored_claim_outlasts_the_growth_of_its_cluster() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     cluster.node(3).kill();
     // Member 3 was the only voter when 0.4.0 stored the claim.
-    let claim = metcd_server::datadir::origin::Claim {
-        cluster_id: 7,
-        peer_urls: vec![nowhere(), nowhere()],
-        voters: vec![3],
-        is_confirmed: false,
-    };
+    let claim = old_claim(vec![nowhere(), nowhere()], vec![3]);
     claim.write(&cluster.node(3).data_dir).unwrap();
     cluster.node(3).start();
     is_blocked(&mut cluster, 1, "lists the address of member 3").await;
@@ -548,12 +509,7 @@ async fn stored_claims_of_earlier_releases_stop_no_member() {
     // The files of 0.3.0 and 0.4.0.
     for (id, voters) in [(2, Vec::new()), (3, vec![1, 2, 3])] {
         cluster.node(id).kill();
-        let claim = metcd_server::datadir::origin::Claim {
-            cluster_id: 7,
-            peer_urls: vec![cluster.node(1).peer_url.clone(), nowhere()],
-            voters,
-            is_confirmed: false,
-        };
+        let claim = old_claim(vec![cluster.node(1).peer_url.clone(), nowhere()], voters);
         claim.write(&cluster.node(id).data_dir).unwrap();
         let file = cluster.node(id).data_dir.join("listed-by.toml");
         cluster.node(id).start();
@@ -562,5 +518,15 @@ async fn stored_claims_of_earlier_releases_stop_no_member() {
     }
     for id in 1..=3 {
         assert!(!cluster.node(id).log_text().contains("rejecting requests"));
+    }
+}
+
+/// Returns an unconfirmed claim of another cluster.
+fn old_claim(peer_urls: Vec<String>, voters: Vec<u64>) -> Claim {
+    Claim {
+        cluster_id: 7,
+        peer_urls,
+        voters,
+        is_confirmed: false,
     }
 }

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use metcd_harness::{Cluster, SOON, Setup, SmallDisk, binary, eventually, noise, not_tested, program, soon};
-use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -211,7 +210,7 @@ async fn full_members_survive_large_reads_and_the_advised_deletion() {
         let (status, error) = cluster.post(1, "/v3/kv/txn", txn).await;
         assert_eq!(status, 429, "{:.200}", error.to_string());
     }
-    let (status, error) = cluster.call(Method::DELETE, 1, "/v1/kv?start=k/&end=k/00066", None).await;
+    let (status, error) = cluster.delete(1, "/v1/kv?start=k/&end=k/00066").await;
     assert!(status == 507 && error.to_string().contains("--batches"), "{status} {error}");
 
     let run = |args: &[&str]| run(cluster, args);
@@ -222,11 +221,7 @@ async fn full_members_survive_large_reads_and_the_advised_deletion() {
         }
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(round < 20, "{error}");
-        assert_eq!(
-            cluster.call(Method::DELETE, 1, "/missing", None).await.0,
-            404,
-            "small deletions continue"
-        );
+        assert_eq!(cluster.delete(1, "/missing").await.0, 404, "small deletions continue");
         assert!(!cluster.status(1).await.to_string().contains("prefix_quota"));
         let advice = error.split('`').find(|part| part.starts_with("metcd compact ")).expect(&error);
         assert!(run(&Vec::from_iter(advice.split(' ').skip(1))).status.success(), "{advice}");
@@ -359,7 +354,7 @@ async fn deletion_keeps_its_turn_after_a_timeout_and_delays_no_small_request() {
     cluster.have_lead(1, 1).await;
     let sorted = |limit: u64| json!({"sort_target": "MOD", "keys_only": true, "serializable": true, "limit": limit});
     [2, 3].into_iter().for_each(|id| cluster.node(id).pause());
-    let delete = async |range: &str| cluster.call(Method::DELETE, 1, &format!("/v1/kv?{range}&timeout=1s"), None).await;
+    let delete = async |range: &str| cluster.delete(1, &format!("/v1/kv?{range}&timeout=1s")).await;
     assert_eq!(delete("start=k/1&end=k/3").await.0, 504);
     let (large, medium, small, large_list, small_list) = tokio::join!(
         delete("start=k/0&end=k/2"),
@@ -394,7 +389,7 @@ async fn deletion_keeps_its_turn_after_a_timeout_and_delays_no_small_request() {
 
     [2, 3].into_iter().for_each(|id| cluster.node(id).resume());
     assert_eq!(list_status(cluster, sorted(0), "1H").await, 200);
-    assert_eq!(cluster.call(Method::DELETE, 1, "/v1/kv?start=k/0&end=k/2", None).await.0, 200);
+    assert_eq!(cluster.delete(1, "/v1/kv?start=k/0&end=k/2").await.0, 200);
 }
 
 /// The history exceeds the memory for lists, and the later writes exceed the space that the store had left.

@@ -28,7 +28,7 @@ async fn agreed(cluster: &Cluster, from: u64) -> (u64, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hash_of_a_revision_matches_across_members_engines_and_restarts() {
-    let mut cluster = Cluster::prepare(Setup::of(3).set("raft.snapshot_entries=50").set("raft.keep_entries=10")).await;
+    let mut cluster = Cluster::prepare(Setup::of(3).snapshots(50, 10)).await;
     crate::stores::start_with_each_store(&mut cluster).await;
     let mut told = Vec::new();
     for restarted in 1..=3 {
@@ -40,9 +40,7 @@ async fn hash_of_a_revision_matches_across_members_engines_and_restarts() {
         }
         // Also cover overwrites, attached keys and range deletes.
         assert!(cluster.put(stays, "leased?ttl=10m", "v").await.unwrap().is_success());
-        let deleted = cluster
-            .call(Method::DELETE, stays, &format!("/v1/kv?prefix=w{restarted}-1"), None)
-            .await;
+        let deleted = cluster.delete(stays, &format!("/v1/kv?prefix=w{restarted}-1")).await;
         assert_eq!(deleted.0, 200, "{}", deleted.1);
         cluster.node(restarted).kill();
         writers.progress(100).await;

@@ -164,8 +164,7 @@ async fn single_member_with_a_longer_list_is_blocked_until_a_member_joins() {
     // In the opposite start order, the empty member exits.
     cluster.wipe(2);
     cluster.wipe(3);
-    cluster.node(2).start();
-    assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
+    assert_eq!(cluster.node(2).run_to_exit().await, Some(1));
     cluster.logs(2, "--join CLIENT_URL").await;
 
     for id in [2, 3] {
@@ -189,8 +188,7 @@ async fn join_with_the_directory_of_another_cluster_fails_in_both_start_orders()
     is_blocked(&mut cluster, 2, "remove --join").await;
     standalone(&mut cluster, 1, "v").await;
     assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
-    cluster.node(2).start();
-    assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
+    assert_eq!(cluster.node(2).run_to_exit().await, Some(1));
     let directory = format!("with data directory {}", cluster.node(2).data_dir.display());
     cluster.logs(2, &directory).await;
 

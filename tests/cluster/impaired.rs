@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use metcd_harness::{Cluster, SOON, Setup, client, eventually, soon};
-use reqwest::Method;
+use metcd_harness::{Cluster, SOON, Setup, assert_lacks, client, eventually, in_time, soon};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -12,7 +11,7 @@ use tokio::net::TcpStream;
 async fn delivers(response: &mut reqwest::Response, text: &str) -> bool {
     let mut received = String::new();
     while !received.contains(text) {
-        let Ok(Some(chunk)) = tokio::time::timeout(SOON, response.chunk()).await.expect("a chunk or the end") else {
+        let Ok(Some(chunk)) = in_time("a chunk or the end", response.chunk()).await else {
             return false;
         };
         received += &String::from_utf8_lossy(&chunk);
@@ -42,7 +41,7 @@ async fn a_member_without_entries_is_named_and_ends_the_waits_that_need_current_
     assert!(cluster.put(1, "k", "new").await.unwrap().is_success());
     assert!(delivers(&mut current, "error").await);
     assert!(delivers(&mut led, "no leader").await);
-    assert_eq!(tokio::time::timeout(SOON, poll).await.unwrap().unwrap().unwrap().status(), 503);
+    assert_eq!(in_time("a response", poll).await.unwrap().unwrap().status(), 503);
     eventually("the diagnosis", SOON, async || {
         let members = cluster.get_json(2, "/members").await?;
         let detail = members["members"][2]["impairment"]["detail"].as_str()?;
@@ -81,8 +80,7 @@ async fn a_stopping_leader_selects_the_successor_at_its_site() {
     for id in [2, 3, 2, 3] {
         assert!(cluster.put(id, "k", "v").await.unwrap().is_success());
     }
-    cluster.node(1).terminate();
-    cluster.node(1).ended(SOON).await;
+    cluster.node(1).shut_down().await;
     assert_eq!(cluster.leader_of(&[2, 3]).await, 3);
 }
 
@@ -95,7 +93,7 @@ async fn an_aborted_handshake_and_a_removal_are_not_reported_as_configuration_er
     socket.write_all(&[0x16, 3, 1]).await.unwrap();
     socket.shutdown().await.unwrap();
     let _ = socket.read_to_end(&mut Vec::new()).await;
-    assert_eq!(cluster.call(Method::DELETE, 1, "/members/3", None).await.0, 200);
+    assert_eq!(cluster.delete(1, "/members/3").await.0, 200);
     cluster.node(3).ended(SOON).await;
     for node in &mut cluster.nodes {
         if node.is_running() {
@@ -103,9 +101,6 @@ async fn an_aborted_handshake_and_a_removal_are_not_reported_as_configuration_er
             node.ended(SOON).await;
         }
         let log = node.log_text();
-        assert!(
-            !log.contains("between peers was rejected") && !log.contains("tls.peer.secret_file, or"),
-            "{log}"
-        );
+        assert_lacks(&log, &["between peers was rejected", "tls.peer.secret_file, or"]);
     }
 }

@@ -28,8 +28,8 @@ async fn member_that_crashes_during_and_after_an_installation_gets_all_values() 
         write_secrets(secret.path(), &[&PeerSecret::random()]);
         let peer_tls = format!("tls.peer.secret_file={}", secret.path().display());
         let setup = Setup::of(3).engines("sled", store).set(&peer_tls);
-        let mut cluster = Cluster::prepare(setup.set("raft.snapshot_entries=10").set("raft.keep_entries=2")).await;
-        cluster.node(3).add_args(&["--set", "node.witness=true"]);
+        let mut cluster = Cluster::prepare(setup.snapshots(10, 2)).await;
+        cluster.node(3).set("node.witness=true");
         cluster.start_all().await;
         cluster.node(2).kill();
         for number in 0..VALUES {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
-use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
+use metcd_harness::{Cluster, SOON, Setup, eventually, in_time, soon};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::{Value, json};
@@ -79,7 +79,7 @@ impl Call {
 
     async fn finish(&self, response: http::Response<Incoming>) -> Bytes {
         assert_eq!(response.status(), 200, "{}", self.path);
-        let body = tokio::time::timeout(SOON, response.collect()).await.expect("the body").unwrap();
+        let body = in_time("the body", response.collect()).await.unwrap();
         if self.is_grpc() {
             assert_eq!(body.trailers().expect(&self.path)["grpc-status"], "0", "{}", self.path);
         }
@@ -246,14 +246,7 @@ async fn a_slow_list_keeps_its_revision_until_the_store_would_be_full() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_list_continues_after_its_member_installs_a_snapshot() {
-    let cluster = Cluster::start(
-        Setup::of(3)
-            .steady()
-            .proxied()
-            .set("raft.snapshot_entries=5")
-            .set("raft.keep_entries=1"),
-    )
-    .await;
+    let cluster = Cluster::start(Setup::of(3).steady().proxied().snapshots(5, 1)).await;
     cluster.have_lead(2, 2).await;
     fill(&cluster, "large", 8, 1 << 20).await;
     let call = Call::grpc("Range", &range("large"));

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use metcd::client::{Client, Condition, Lock, LockError, PutOptions, Range, Waited};
-use metcd_harness::{Cluster, SOON, Setup, client, eventually, until};
+use metcd_harness::{Cluster, SOON, Setup, client, eventually, in_time, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
 
 const LONG: Duration = Duration::from_secs(600);
 
@@ -22,7 +21,7 @@ fn send(cluster: &Cluster, id: u64, path: &str, retry_key: &str, body: &str) -> 
 }
 
 async fn response(request: JoinHandle<Option<(u16, Value)>>) -> (u16, Value) {
-    timeout(SOON, request).await.unwrap().unwrap().expect("a response")
+    in_time("a response", request).await.unwrap().expect("a response")
 }
 
 async fn acquire(cluster: &Cluster, id: u64, name: &str) -> Value {
@@ -33,7 +32,7 @@ async fn acquire(cluster: &Cluster, id: u64, name: &str) -> Value {
 
 async fn release(cluster: &Cluster, id: u64, name: &str, token: &Value) {
     let path = format!("/v1/locks/{name}?fencing_token={token}");
-    assert_eq!(cluster.call(Method::DELETE, id, &path, None).await.0, 204);
+    assert_eq!(cluster.delete(id, &path).await.0, 204);
 }
 
 /// Waits for a number of waiters, and returns the token of the last.
@@ -129,7 +128,7 @@ async fn the_rust_client_locks_fences_and_observes() {
     let cluster = Cluster::start(Setup::of(1)).await;
     let client = Client::new(cluster.urls()).unwrap().with_timeout(SOON);
     let mut observer = client.observe(b"job").await.unwrap();
-    let mut observed = async || timeout(SOON, observer.next()).await.unwrap().unwrap().map(|leader| leader.value);
+    let mut observed = async || in_time("a leader", observer.next()).await.unwrap().map(|leader| leader.value);
     assert_eq!(observed().await, None);
     client.put(b"job/result", "data").await.unwrap();
     // Data has the key of the contender's first lease, and neither blocks it nor is overwritten.
@@ -137,7 +136,7 @@ async fn the_rust_client_locks_fences_and_observes() {
     let taken = format!("job/{:x}", lock.lease());
     client.put(taken.as_bytes(), "data").await.unwrap();
     lock.join("".into()).await.unwrap();
-    timeout(SOON, lock.wait_for_turn()).await.unwrap().unwrap();
+    in_time("the lock", lock.wait_for_turn()).await.unwrap();
     assert!(client.try_lock(b"job", LONG).await.unwrap().is_none());
     lock.release().await.unwrap();
     assert!(client.delete(taken.as_bytes(), Condition::Always).await.unwrap().is_some());
@@ -167,10 +166,13 @@ async fn the_rust_client_locks_fences_and_observes() {
         Some("lock_lost")
     );
 
-    let bob = timeout(SOON, bob).await.unwrap().unwrap().unwrap();
+    let bob = in_time("the lock", bob).await.unwrap().unwrap();
     assert_eq!(observed().await.unwrap(), b"bob");
     release(&cluster, 1, "job", &place).await;
-    assert_eq!(timeout(SOON, bob.lost()).await.unwrap(), LockError::KeyDeleted(bob.key().to_vec()));
+    assert_eq!(
+        in_time("the loss of the lock", bob.lost()).await,
+        LockError::KeyDeleted(bob.key().to_vec())
+    );
     assert!(bob.proclaim(b"bob 2").await.is_err());
     assert_eq!(observed().await, None);
     assert!(matches!(bob.release().await, Err(LockError::KeyDeleted(_))));
@@ -194,16 +196,14 @@ async fn a_local_copy_stays_current_across_a_failover_and_a_compaction() {
     client.put(b"config/deleted", "1").await.unwrap();
     let mut copy = client.local_copy(Range::Prefix(b"config/".to_vec())).await.unwrap();
     client.put(b"config/changed", "1").await.unwrap();
-    timeout(SOON, copy.changed()).await.unwrap().unwrap();
+    in_time("a change", copy.changed()).await.unwrap();
     assert_eq!(
         (copy.entries().len(), copy.get(b"config/changed").unwrap().value),
         (2, b"1".to_vec())
     );
 
     // All members stop, because the copy can use any of them.
-    for id in cluster.ids() {
-        cluster.node(id).kill();
-    }
+    cluster.kill_all();
     [2, 3].into_iter().for_each(|id| cluster.node(id).start());
     let port = cluster.node(2).client_port;
     for (line, body) in [("DELETE /config/deleted", ""), ("PUT /config/changed", "2"), ("PUT /other", "")] {
@@ -218,10 +218,10 @@ async fn a_local_copy_stays_current_across_a_failover_and_a_compaction() {
             .unwrap()
             .starts_with("HTTP/1.1 200")
     );
-    timeout(SOON, copy.changed()).await.unwrap().unwrap();
+    in_time("a change", copy.changed()).await.unwrap();
     let entries: Vec<_> = copy.entries().into_iter().map(|kv| (kv.key, kv.value)).collect();
     assert_eq!(entries, [(b"config/changed".to_vec(), b"2".to_vec())]);
     client.put(b"config/new", "3").await.unwrap();
-    timeout(SOON, copy.changed()).await.unwrap().unwrap();
+    in_time("a change", copy.changed()).await.unwrap();
     assert!(copy.get(b"config/new").is_some());
 }

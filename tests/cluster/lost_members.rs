@@ -134,12 +134,8 @@ async fn abandoned_replacement_does_not_block_the_next_replacement() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_majority_is_not_replaced() {
     let mut cluster = start(healing(3).set("limits.max_timeout=500ms").set("limits.request_timeout=500ms")).await;
-    for id in [2, 3] {
-        cluster.wipe(id);
-    }
-    for id in [2, 3] {
-        cluster.node(id).start();
-    }
+    cluster.wipe_each([2, 3]);
+    cluster.start_each([2, 3]);
     for id in [2, 3] {
         cluster.logs(id, "cannot join the cluster yet").await;
         assert!(!cluster.node(id).data_dir.join("wal").exists(), "member {id} created a cluster");

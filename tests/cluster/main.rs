@@ -52,6 +52,7 @@ mod shortages;
 mod standby;
 mod stateful_set;
 mod stores;
+mod support;
 mod trouble;
 mod upgrade;
 mod usage;

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use metcd_harness::load::{Record, Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, eventually, free_port, nowhere, soon};
+use metcd_harness::{Cluster, SOON, Setup, eventually, free_port, in_time, nowhere, soon};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 async fn roles(cluster: &Cluster, requested: u64) -> Option<Vec<(u64, String)>> {
     let table = cluster.get_json(requested, "/members").await?;
@@ -39,7 +38,7 @@ fn assert_unharmed(record: &Record) {
 /// Removes a member. Retries on `unsafe_change`, because a peer can be briefly unresponsive.
 pub async fn remove(cluster: &Cluster, requested: u64, id: u64) -> (u16, Value) {
     eventually(&format!("a response to the removal of {id}"), SOON, async || {
-        let (status, response) = cluster.call(Method::DELETE, requested, &format!("/members/{id}"), None).await;
+        let (status, response) = cluster.delete(requested, &format!("/members/{id}")).await;
         (response["code"] != "unsafe_change").then_some((status, response))
     })
     .await
@@ -52,22 +51,13 @@ async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
     initial_members.progress(100).await;
 
     // Join with only --join, with and without an ID.
-    cluster.joiner(Some(2)).start();
-    cluster.ready(2).await;
+    cluster.join(2).await;
     let joining = cluster.joiner(None);
     joining.start();
     let client_port = joining.client_port;
     let id = eventually("the assigned id", SOON, async || {
-        let status: Value = cluster
-            .http
-            .get(format!("http://127.0.0.1:{client_port}/status"))
-            .send()
-            .await
-            .ok()?
-            .json()
-            .await
-            .ok()?;
-        status["id"].as_u64().filter(|&id| id != 0)
+        // The harness lists the member under the ID 0 so far.
+        cluster.status(0).await["id"].as_u64().filter(|&id| id != 0)
     })
     .await;
     assert_eq!(id, 3);
@@ -76,7 +66,7 @@ async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
     let mut stream = TcpStream::connect(("127.0.0.1", client_port)).await.unwrap();
     stream.write_all(b"no request\r\n\r\n").await.unwrap();
     let mut response = String::new();
-    timeout(SOON, stream.read_to_string(&mut response)).await.unwrap().unwrap();
+    in_time("a response", stream.read_to_string(&mut response)).await.unwrap();
     assert!(
         response.starts_with("HTTP/1.1 400 ") && response.contains("metcd-member: 3\r\n"),
         "{response}"
@@ -144,16 +134,11 @@ async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
     assert_eq!(remove(&cluster, requested, leader).await.0, 404);
 
     // A removed member exits again after a restart.
-    cluster.node(second).start();
-    assert_eq!(cluster.node(second).ended(SOON).await.code(), Some(1));
+    assert_eq!(cluster.node(second).run_to_exit().await, Some(1));
 
     // A restart uses the stored membership instead of the initial member list.
-    for &id in &rest {
-        cluster.node(id).kill();
-    }
-    for &id in &rest {
-        cluster.node(id).start();
-    }
+    cluster.kill_each(rest.iter().copied());
+    cluster.start_each(rest.iter().copied());
     for &id in &rest {
         cluster.ready(id).await;
     }
@@ -183,7 +168,7 @@ async fn rule_24_removing_the_last_voter_or_the_reachable_quorum_is_rejected() {
     // This read gives any in-flight response of the killed member time to arrive.
     cluster.get(leader, "k").await;
     // The leader must not count the killed member as reachable, even immediately after the crash.
-    let (status, response) = cluster.call(Method::DELETE, leader, &format!("/members/{alive}"), None).await;
+    let (status, response) = cluster.delete(leader, &format!("/members/{alive}")).await;
     assert_eq!((status, response["code"].as_str()), (409, Some("unsafe_change")), "{response}");
     // The killed member and one more voter can be removed, but not the last voter.
     let (status, response) = remove(&cluster, leader, dead).await;
@@ -199,7 +184,7 @@ async fn rule_24_removing_the_last_voter_or_the_reachable_quorum_is_rejected() {
     cluster.node(alive).ended(SOON).await;
     for (query, why) in [("", "it is the last voter"), ("?force=true", "not even by force")] {
         let path = format!("/members/{leader}{query}");
-        let (status, response) = cluster.call(Method::DELETE, leader, &path, None).await;
+        let (status, response) = cluster.delete(leader, &path).await;
         assert_eq!(
             (status, response["code"].as_str()),
             (409, Some("unsafe_change")),
@@ -250,11 +235,9 @@ async fn rule_24_force_removes_a_member_that_the_reachable_quorum_needs() {
     cluster.node(dead).kill();
     // This read gives any in-flight response of the killed member time to arrive.
     cluster.get(leader, "k").await;
-    let (status, response) = cluster.call(Method::DELETE, leader, &format!("/members/{alive}"), None).await;
+    let (status, response) = cluster.delete(leader, &format!("/members/{alive}")).await;
     assert_eq!((status, response["code"].as_str()), (409, Some("unsafe_change")), "{response}");
-    let (status, response) = cluster
-        .call(Method::DELETE, leader, &format!("/members/{alive}?force=true"), None)
-        .await;
+    let (status, response) = cluster.delete(leader, &format!("/members/{alive}?force=true")).await;
     assert_eq!(status, 200, "{response}");
     // One of the two remaining voters is down, so there is no quorum until it restarts.
     cluster.start_member(dead).await;
@@ -471,7 +454,7 @@ async fn learner_needs_an_explicit_promotion_and_stops_when_removed() {
     assert_eq!((status, response["code"].as_str()), (409, Some("not_a_learner")));
     assert_eq!(cluster.call(Method::POST, 3, "/members/9/promote", None).await.0, 404);
 
-    let (status, response) = cluster.call(Method::PATCH, 2, "/members/3", Some(json!({ "name": "third" }))).await;
+    let (status, response) = cluster.patch(2, "/members/3", json!({ "name": "third" })).await;
     assert_eq!(status, 200, "{response}");
     let table = cluster.get_json(1, "/members").await.unwrap();
     assert!(table["members"].as_array().unwrap().iter().any(|m| m["name"] == "third"), "{table}");
@@ -512,13 +495,7 @@ async fn joins_without_an_election() -> Option<()> {
             let (status, response) = cluster.call(Method::GET, 4, path, None).await;
             assert_eq!((status, response["code"].as_str()), (503, Some("not_ready")), "{path}: {response}");
         }
-        let response = cluster
-            .http
-            .put(format!("{}/k?timeout=200ms", cluster.url(4)))
-            .body("w")
-            .send()
-            .await
-            .unwrap();
+        let response = cluster.send_put(4, "k?timeout=200ms", "w").await.unwrap();
         let status = response.status().as_u16();
         let problem: Value = response.json().await.unwrap();
         assert_eq!((status, problem["outcome"].as_str()), (503, Some("not_applied")), "{problem}");

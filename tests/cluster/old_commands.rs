@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use metcd_harness::{SOON, eventually, nowhere};
+use metcd_harness::nowhere;
 
 use crate::upgrade::start_old;
 
@@ -82,11 +82,7 @@ async fn each_client_command_works_with_the_upgraded_cluster() {
         cluster.node(id).run_as(new.clone());
         cluster.start_member(id).await;
     }
-    eventually("the feature level of this build", SOON, async || {
-        let status = cluster.status(1).await;
-        (status["feature_level"].as_u64()? == status["own_feature_level"].as_u64()?).then_some(())
-    })
-    .await;
+    cluster.reaches_own_level(1).await;
     let output = Command::new("bash")
         .args(["-exo", "pipefail", "-c", &[PRELUDE, SCRIPT].concat()])
         .current_dir(cluster.dir())

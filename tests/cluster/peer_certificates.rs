@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
-use metcd_harness::{Cluster, Setup, soon};
+use metcd_harness::{Cluster, Setup};
 use metcd_server::tls::{Authority, CertFiles, Issued, PeerFiles, PeerKeys, PeerSecret};
 
 use crate::secured::restart;
+use crate::support::until_leaderless;
 use crate::upgrade::Load;
 
 /// Writes the files of one certificate and returns them.
@@ -88,7 +89,7 @@ async fn certificate_acts_only_as_the_member_at_its_host_until_it_is_revoked() {
     let mut cluster = Cluster::prepare(Setup::default().set(&format!("tls.peer.crl={}", crl.display()))).await;
     for (node, issued) in cluster.nodes.iter_mut().zip(&issued) {
         for setting in settings(&save(dir.path(), &format!("member{}", node.id), &ca, issued)) {
-            node.add_args(&["--set", &setting]);
+            node.set(&setting);
         }
         node.start();
     }
@@ -116,10 +117,7 @@ async fn certificate_acts_only_as_the_member_at_its_host_until_it_is_revoked() {
     std::fs::write(&next, authority.revoke(None, issued[2].cert.as_bytes()).unwrap()).unwrap();
     std::fs::rename(next, &crl).unwrap();
     cluster.nodes.iter().for_each(|node| node.signal("HUP"));
-    soon("member 3 to be without a leader", async || {
-        cluster.status(3).await["leader"].is_null()
-    })
-    .await;
+    until_leaderless("member 3 to be without a leader", &cluster, 3).await;
     cluster.put_soon(1, "a", "b").await;
     // A new certificate needs no restart.
     save(dir.path(), "member3", &ca, &for_host(&authority, "127.0.0.1"));

@@ -11,7 +11,7 @@ use metcd_core::kv_store::{KvStore, Order, Table, WriteBatch};
 use metcd_core::state::command::HashReport;
 use metcd_core::state::divergence::HASH_REPORT_INTERVAL;
 use metcd_harness::load::{Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
+use metcd_harness::{Cluster, Node, SOON, Setup, assert_contains, eventually, in_time, soon};
 use metcd_storage::store::{self, StoreBackend};
 use prost::Message as _;
 use reqwest::Method;
@@ -118,6 +118,11 @@ async fn refusal(request: reqwest::RequestBuilder) -> (u16, String, String, bool
     (status, text("code"), text("outcome"), retry)
 }
 
+async fn logs_quarantine(node: &Node, reason: &str) {
+    let is_report = |line: &str| line.contains("ERROR") && line.contains(reason);
+    soon("the quarantine to be logged", async || node.log_text().lines().any(is_report)).await;
+}
+
 async fn metric(cluster: &Cluster, id: u64, name: &str) -> Option<String> {
     let text = cluster.get(id, "metrics").await.1;
     let line = text.lines().find(|line| line.split([' ', '{']).next() == Some(name))?;
@@ -214,14 +219,7 @@ async fn diverged_leader_transfers_leadership_and_stops_serving() {
         metric(&cluster, 2, "metcd_quarantined").await,
     ];
     assert_eq!(flags, [Some("0".to_owned()), Some("1".to_owned())]);
-    soon("the quarantine to be logged", async || {
-        cluster
-            .node(2)
-            .log_text()
-            .lines()
-            .any(|line| line.contains("ERROR") && line.contains(&told))
-    })
-    .await;
+    logs_quarantine(cluster.node(2), &told).await;
 
     // The healthy members continue with a new leader.
     eventually("member 2 to transfer leadership", SOON, async || {
@@ -241,16 +239,11 @@ async fn diverged_leader_transfers_leadership_and_stops_serving() {
     cluster.same_content(&[1, 3]).await;
 
     // An open watch is closed with the same error.
-    let stream = tokio::time::timeout(SOON, watch)
-        .await
-        .expect("the watch is closed")
-        .unwrap()
-        .unwrap();
-    assert!(stream.contains("event: error") && stream.contains("\"quarantined\""), "{stream}");
+    let stream = in_time("the watch is closed", watch).await.unwrap().unwrap();
+    assert_contains(&stream, &["event: error", "\"quarantined\""]);
 
     // The quarantine survives a restart. Only a replacement resolves it.
-    cluster.node(2).kill();
-    cluster.node(2).start();
+    cluster.node(2).restart();
     assert_eq!(quarantined(&cluster, 2).await, told);
     let peer_url = cluster.joiner(Some(4)).peer_url.clone();
     cluster.node(4).start();
@@ -302,14 +295,7 @@ async fn writes_are_rejected_if_all_states_differ_until_a_member_is_replaced() {
         let put = http.put(format!("{}/k", cluster.url(id))).body("during");
         assert_eq!(refusal(put).await, (503, "quarantined".into(), "not_applied".into(), true));
         assert_eq!(metric(&cluster, id, "metcd_quarantined").await, Some("1".to_owned()));
-        soon("the quarantine to be logged", async || {
-            cluster
-                .node(id)
-                .log_text()
-                .lines()
-                .any(|line| line.contains("ERROR") && line.contains(&told))
-        })
-        .await;
+        logs_quarantine(cluster.node(id), &told).await;
     }
     // Reads continue, because no member has better data. Writes resume after an operator resolves the conflict with a replacement.
     let leader = cluster.leader().await;

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use metcd_harness::{Cluster, SOON, Setup, client, copy_dir, eventually, noise, soon};
+use metcd_harness::{Cluster, SOON, Setup, assert_contains, client, copy_dir, eventually, noise, soon};
 use serde_json::json;
 
 use crate::membership::voters_are;
@@ -37,7 +37,7 @@ async fn future_voter_is_ready_only_when_it_votes() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     for (id, witness) in [(2, false), (3, true)] {
         let node = cluster.joiner(Some(id));
-        node.add_args(&["--set", &format!("node.witness={witness}")]);
+        node.set(&format!("node.witness={witness}"));
         node.start();
         eventually("the first successful probe", SOON, async || {
             for path in ["readyz", "readyz?exclude=linearizable_read", "health?timeout=100ms"] {
@@ -130,7 +130,7 @@ async fn member_that_lacks_most_of_the_log_is_not_ready() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_member_is_ready_while_replication_is_stalled() {
     let mut cluster = Cluster::prepare(Setup::default().proxied()).await;
-    cluster.node(3).add_args(&["--set", "node.witness=true"]);
+    cluster.node(3).set("node.witness=true");
     cluster.start_all().await;
     cluster.have_lead(1, 1).await;
     assert!(cluster.put(1, "k", "1").await.unwrap().is_success());
@@ -204,10 +204,7 @@ async fn member_exits_with_a_remedy_when_its_files_are_deleted_moved_or_replaced
         lose(node.data_dir.join(part).components().as_path());
         assert_eq!(node.ended(SOON).await.code(), Some(1), "{wal} {store} {part}");
         let log = node.log_text();
-        assert!(
-            log.contains("while the member was running") && log.contains("snapshot restore"),
-            "{log}"
-        );
+        assert_contains(&log, &["while the member was running", "snapshot restore"]);
         assert!(!node.data_dir.join("store/CLEAN").exists(), "a copy was marked as cleanly closed");
     }
 }
@@ -239,8 +236,7 @@ async fn restart_after_a_kill_logs_no_corruption() {
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
     cluster.node(1).kill();
     cluster.start_member(1).await;
-    cluster.node(1).terminate();
-    cluster.node(1).ended(SOON).await;
+    cluster.node(1).shut_down().await;
     let log = cluster.node(1).log_text();
     assert!(!log.to_lowercase().contains("corrupt"), "{log}");
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use metcd_harness::load::{Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, client, eventually, free_port, noise, soon};
+use metcd_harness::{Cluster, SOON, Setup, assert_contains, client, eventually, free_port, noise, soon};
 use serde_json::json;
 
 use crate::Seed;
@@ -21,10 +21,7 @@ fn rounds() -> u64 {
 async fn rule_13_single_member_keeps_acknowledged_writes_after_random_kills() {
     let mut seed = Seed(7);
     for (wal, store) in logs_with_stores() {
-        let setup = Setup::of(1)
-            .engines(wal, store)
-            .set("raft.snapshot_entries=200")
-            .set("raft.keep_entries=50");
+        let setup = Setup::of(1).engines(wal, store).snapshots(200, 50);
         let mut cluster = Cluster::start(setup).await;
         let mut records = Vec::new();
         for round in 0..rounds() {
@@ -53,10 +50,7 @@ fn logged_since(cluster: &mut Cluster, id: u64, length: usize) -> String {
 async fn rule_13_sled_store_is_rebuilt_only_after_a_crash() {
     const REBUILT: &str = "rebuilding it from the newest snapshot and the log";
     const LOADED: &str = "loading a snapshot";
-    let setup = Setup::of(3)
-        .engines("sled", "sled")
-        .set("raft.snapshot_entries=100")
-        .set("raft.keep_entries=20");
+    let setup = Setup::of(3).engines("sled", "sled").snapshots(100, 20);
     let mut cluster = Cluster::start(setup).await;
     let ids = cluster.ids();
     let member = cluster.leader().await % 3 + 1;
@@ -68,13 +62,9 @@ async fn rule_13_sled_store_is_rebuilt_only_after_a_crash() {
         let writers = Writers::start(&cluster.urls(), 12, prefix);
         writers.progress(400).await;
         let length = cluster.node(member).log_text().len();
-        for &id in &killed {
-            cluster.node(id).kill();
-        }
+        cluster.kill_each(killed.iter().copied());
         assert!(!mark.exists());
-        for &id in &killed {
-            cluster.node(id).start();
-        }
+        cluster.start_each(killed.iter().copied());
         cluster.all_ready().await;
         let log = logged_since(&mut cluster, member, length);
         assert!(log.contains(REBUILT) && log.contains(LOADED), "{log}");
@@ -114,11 +104,7 @@ async fn rule_13_sled_store_is_rebuilt_only_after_a_crash() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_28_a_member_that_missed_a_compacted_log_catches_up_by_snapshot_under_load() {
     for store in stores_or("memory") {
-        let setup = Setup::of(3)
-            .steady()
-            .engines("sled", store)
-            .set("raft.snapshot_entries=100")
-            .set("raft.keep_entries=20");
+        let setup = Setup::of(3).steady().engines("sled", store).snapshots(100, 20);
         let mut cluster = Cluster::start(setup).await;
         let leader = cluster.leader().await;
         let away = leader % 3 + 1;
@@ -300,9 +286,7 @@ async fn moved_member_is_reached_at_its_updated_url() {
     cluster.node(moved).start();
     // A follower also accepts the update.
     let path = format!("/members/{moved}");
-    let (status, member) = cluster
-        .call(reqwest::Method::PATCH, stays, &path, Some(json!({ "peer_url": peer_url })))
-        .await;
+    let (status, member) = cluster.patch(stays, &path, json!({ "peer_url": peer_url })).await;
     assert_eq!((status, &member["peer_url"]), (200, &json!(peer_url)), "{member}");
     cluster.ready(moved).await;
     assert_eq!(cluster.get(moved, "k").await, (200, "while it was away".to_owned()));
@@ -382,8 +366,7 @@ async fn member_without_its_log_does_not_start() {
     assert!(wal.is_dir(), "{}", wal.display());
     let aside = cluster.dir().join("wal-aside");
     std::fs::rename(&wal, &aside).unwrap();
-    cluster.node(1).start();
-    assert_eq!(cluster.node(1).ended(SOON).await.code(), Some(1));
+    assert_eq!(cluster.node(1).run_to_exit().await, Some(1));
     assert!(cluster.node(1).log_text().contains("the log of this member is missing"));
     assert!(!wal.exists(), "no empty log is created");
     std::fs::rename(&aside, &wal).unwrap();
@@ -419,22 +402,18 @@ async fn missing_file_is_reported_with_the_remedy() {
         assert_eq!(cluster.node(1).ended(SOON).await.code(), Some(1), "{name}");
         let log = cluster.node(1).log_text();
         let last = log.lines().last().unwrap_or_default();
-        assert!(last.contains(name) && last.contains("is missing"), "{last}");
-        assert!(last.contains("under a new ID") && last.contains("metcd snapshot restore"), "{last}");
+        assert_contains(last, &[name, "is missing"]);
+        assert_contains(last, &["under a new ID", "metcd snapshot restore"]);
         std::fs::rename(&aside, &file).unwrap();
     }
     let snapshots = std::fs::read_dir(data_dir.join("snapshots")).unwrap();
     let newest = snapshots.map(|entry| entry.unwrap().path()).max().unwrap();
     let intact = std::fs::read(&newest).unwrap();
     std::fs::write(&newest, &intact[..intact.len() - 9]).unwrap();
-    cluster.node(1).start();
-    assert_eq!(cluster.node(1).ended(SOON).await.code(), Some(1));
+    assert_eq!(cluster.node(1).run_to_exit().await, Some(1));
     let log = cluster.node(1).log_text();
     let last = log.lines().last().unwrap_or_default();
-    assert!(
-        last.contains(&newest.display().to_string()) && last.contains("put an intact copy of this file there"),
-        "{last}"
-    );
+    assert_contains(last, &[&newest.display().to_string(), "put an intact copy of this file there"]);
     std::fs::write(&newest, &intact).unwrap();
     cluster.start_member(1).await;
 }

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use metcd_harness::load::{Writers, check};
+use metcd_harness::load::{Writers, check, check_each};
 use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere, soon};
-use reqwest::Method;
 use serde_json::json;
 
 use crate::membership::voters_are;
@@ -82,9 +81,7 @@ async fn acknowledged_writes_survive_replacing_the_leader_and_killing_its_succes
     assert!(record.unknown.is_empty(), "{:?}", record.unknown.first());
     assert!(record.refused.is_empty(), "{:?}", record.refused.first());
     assert_eq!(cluster.node(leader).ended(SOON).await.code(), Some(1));
-    for id in [requested, 7] {
-        check(&cluster, id, "w", &record).await;
-    }
+    check_each(&cluster, &[requested, 7], "w", &record).await;
     cluster.start_member(dies).await;
     check(&cluster, dies, "w", &record).await;
     cluster.same_content(&voters).await;
@@ -182,7 +179,7 @@ async fn member_cannot_be_replaced_by_two_members() {
     let (taken, (other, peer_url)) = (newcomers[at].0, &newcomers[1 - at]);
 
     // Cancelling the pending replacement allows the other request.
-    let (status, response) = cluster.call(Method::DELETE, leader, &format!("/members/{taken}"), None).await;
+    let (status, response) = cluster.delete(leader, &format!("/members/{taken}")).await;
     assert_eq!(status, 200, "{response}");
     begin_to_replace(&cluster, leader, gone, (*other, peer_url)).await;
     cluster.node(*other).start();

@@ -6,6 +6,10 @@ use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
 
 use crate::identity::{back_up, metcd, restore, standalone, start_with};
 
+async fn get_as(http: &reqwest::Client, token: &str, url: String) -> reqwest::Result<String> {
+    http.get(url).bearer_auth(token).send().await?.text().await
+}
+
 #[tokio::test]
 async fn backup_is_read_from_a_pipe() {
     let mut cluster = Cluster::prepare(Setup::of(1)).await;
@@ -51,9 +55,7 @@ async fn restore_with_root_token(cluster: &mut Cluster) -> String {
     let ids = cluster.ids();
     for &id in &ids {
         restore(cluster, id, &file, &ids);
-        cluster
-            .node(id)
-            .add_args(&["--set", &format!("auth.root_token_file={}", token_file.display())]);
+        cluster.node(id).set(&format!("auth.root_token_file={}", token_file.display()));
         start_with(cluster, id, &ids);
     }
     is_never_open(cluster).await;
@@ -92,16 +94,7 @@ async fn root_token_file_protects_a_cluster_with_keys_until_auth_disable() {
     let token = restart_with_root_token(&mut cluster).await;
     is_never_open(&cluster).await;
     let (http, url) = (cluster.http.clone(), cluster.url(1));
-    let get = async |path: &str| {
-        http.get(format!("{url}/{path}"))
-            .bearer_auth(&token)
-            .send()
-            .await
-            .ok()?
-            .text()
-            .await
-            .ok()
-    };
+    let get = async |path: &str| get_as(&http, &token, format!("{url}/{path}")).await.ok();
     assert_eq!(get("k").await.unwrap(), "v");
     eventually("one token and no further role", SOON, async || {
         let listed = get("v1/auth/tokens").await? + &get("v1/auth/roles").await?;
@@ -112,8 +105,7 @@ async fn root_token_file_protects_a_cluster_with_keys_until_auth_disable() {
     let disable = http.put(format!("{url}/v1/auth")).json(&serde_json::json!({"enabled": false}));
     assert_eq!(disable.bearer_auth(&token).send().await.unwrap().status(), 200);
     // A graceful shutdown records the commit index, so the start finds authentication disabled.
-    cluster.node(1).terminate();
-    cluster.node(1).ended(SOON).await;
+    cluster.node(1).shut_down().await;
     restart_with_root_token(&mut cluster).await;
     cluster.logs(1, "because the user root exists").await;
     for id in 1..=3 {
@@ -148,16 +140,7 @@ async fn backup_without_users_is_never_open_with_a_root_token_file() {
     standalone(&mut cluster, 1, "v").await;
     let token = format!("mct_1_{}", restore_with_root_token(&mut cluster).await);
     let (http, url) = (cluster.http.clone(), cluster.url(1));
-    let get = async |path: &str| {
-        http.get(format!("{url}/{path}"))
-            .bearer_auth(&token)
-            .send()
-            .await
-            .unwrap()
-            .text()
-            .await
-            .unwrap()
-    };
+    let get = async |path: &str| get_as(&http, &token, format!("{url}/{path}")).await.unwrap();
     assert_eq!(get("k").await, "v");
     soon("exactly one token", async || {
         get("v1/auth/tokens").await.matches("root_token_file").count() == 1
@@ -218,8 +201,6 @@ async fn restored_clusters_repeat_no_lease_id_and_no_revision() {
         revisions.push(client.put(b"k", "v").await.unwrap().revision);
         assert!(revisions.is_sorted_by(|earlier, later| earlier < later), "{revisions:?}");
         files.push(back_up(&mut cluster, &format!("backup{}", files.len())));
-        for &id in &ids[1..] {
-            cluster.wipe(id);
-        }
+        cluster.wipe_each(ids[1..].iter().copied());
     }
 }

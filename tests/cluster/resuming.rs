@@ -6,10 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use metcd_harness::load::Writers;
-use metcd_harness::{Cluster, SOON, Setup, client, soon};
+use metcd_harness::{Cluster, SOON, Setup, client, in_time, soon};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
+
+use crate::support::open_watch;
 
 /// The revision and keys of each delivered change.
 type Changes = Vec<(u64, Vec<String>)>;
@@ -131,10 +133,7 @@ impl Watching {
     }
 
     async fn end(mut self) -> Changes {
-        let rest = tokio::time::timeout(SOON, self.stream)
-            .await
-            .expect("the end marker arrives")
-            .unwrap();
+        let rest = in_time("the end marker arrives", self.stream).await.unwrap();
         self.changes.extend(rest);
         self.changes
     }
@@ -143,7 +142,7 @@ impl Watching {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_29_watch_resumes_after_a_crash_without_gaps_or_duplicates() {
     // A memory store restores its history from a local snapshot or from the leader's.
-    let mut cluster = Cluster::start(Setup::of(3).steady().set("raft.snapshot_entries=50").set("raft.keep_entries=10")).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady().snapshots(50, 10)).await;
     // Only writers on the killed member can get unknown outcomes.
     let writers = Writers::start(&cluster.urls(), 12, "w");
     let mut watched = cluster.leader().await;
@@ -167,13 +166,7 @@ async fn rule_29_watch_resumes_after_a_crash_without_gaps_or_duplicates() {
     }
     writers.progress(100).await;
     let record = writers.stop().await;
-    let end = cluster
-        .http
-        .put(format!("{}/{END}", cluster.url(1)))
-        .body("v")
-        .send()
-        .await
-        .unwrap();
+    let end = cluster.send_put(1, END, "v").await.unwrap();
     let last: u64 = end.headers()["metcd-revision"].to_str().unwrap().parse().unwrap();
     for client in clients {
         let form = client.form;
@@ -296,9 +289,7 @@ async fn event_source_waits_for_a_leader_and_ndjson_watch_fails() {
     if *left == leader {
         std::mem::swap(left, &mut others[0]);
     }
-    for &id in others.iter() {
-        cluster.node(id).kill();
-    }
+    cluster.kill_each(others.iter().copied());
     let url = cluster.url(*left);
     let lines = client().get(format!("{url}/v1/watch?key=a&timeout=100ms"));
     let rejected = lines.header("accept", "application/x-ndjson").send().await.unwrap();
@@ -320,12 +311,7 @@ async fn event_source_waits_for_a_leader_and_ndjson_watch_fails() {
     };
     tokio::join!(ends(""), ends("&from_revision=1000"), ends("&min_revision=1000"));
 
-    let mut watch = client()
-        .get(format!("{url}/v1/watch?key=a&timeout=60s"))
-        .timeout(SOON * 10)
-        .send()
-        .await
-        .unwrap();
+    let mut watch = open_watch(&format!("{url}/v1/watch?key=a&timeout=60s")).await;
     assert_eq!(
         (watch.status().as_u16(), &watch.headers()["content-type"]),
         (200, &"text/event-stream; charset=utf-8".parse().unwrap())

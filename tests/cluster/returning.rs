@@ -5,10 +5,11 @@ use serde_json::json;
 
 use crate::membership::{remove, voters_are};
 use crate::replacing::replace;
+use crate::support::cluster_id_of;
 
 /// Starts members 1, 2 and 3, then replaces 2 and 3 with 4 and 5 while 1 is down.
 async fn all_but_one_replaced(setup: Setup) -> Cluster {
-    let mut cluster = Cluster::start(setup.set("raft.snapshot_entries=50").set("raft.keep_entries=5")).await;
+    let mut cluster = Cluster::start(setup.snapshots(50, 5)).await;
     assert!(cluster.put(1, "before", "v").await.unwrap().is_success());
     cluster.node(1).kill();
     for (old, new, requested) in [(2, 4, 3), (3, 5, 4)] {
@@ -56,13 +57,10 @@ async fn removed_member_records_its_removal_on_disk() {
     let (status, response) = remove(&cluster, leader, gone).await;
     assert_eq!(status, 200, "{response}");
     assert_eq!(cluster.node(gone).ended(SOON).await.code(), Some(1));
-    for node in &mut cluster.nodes {
-        node.kill();
-    }
+    cluster.kill_all();
     // No peer is running that could send a removal notice.
     let first_run = cluster.node(gone).log_text().len();
-    cluster.node(gone).start();
-    assert_eq!(cluster.node(gone).ended(SOON).await.code(), Some(1));
+    assert_eq!(cluster.node(gone).run_to_exit().await, Some(1));
     let log = cluster.node(gone).log_text().split_off(first_run);
     assert!(log.contains("was removed from the cluster: to rejoin"), "{log}");
 }
@@ -77,10 +75,7 @@ async fn manually_added_id_is_bound_to_its_peer_url() {
     let impostor = cluster.joiner(Some(2));
     impostor.start();
     assert_eq!(impostor.ended(SOON).await.code(), Some(1));
-    let cluster_id = cluster.get_json(1, "/members").await.unwrap()["cluster_id"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let cluster_id = cluster_id_of(&cluster).await;
     let (http, peer_port) = (cluster.http.clone(), cluster.node(1).peer_port);
     let speak = |url: String| {
         let request = http.post(format!("http://127.0.0.1:{peer_port}/raft"));

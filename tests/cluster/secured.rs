@@ -27,7 +27,7 @@ pub async fn restart(cluster: &mut Cluster, load: &Load, id: u64, settings: &[St
     let ended = node.ended(SOON).await;
     assert!(ended.success(), "member {id}: {ended}");
     node.drop_args("--set");
-    settings.iter().for_each(|setting| node.add_args(&["--set", setting]));
+    settings.iter().for_each(|setting| node.set(setting));
     node.start();
     cluster.ready(id).await;
     load.progress(50).await;

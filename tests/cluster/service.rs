@@ -30,7 +30,7 @@ async fn sighup_without_a_terminal_reopens_logs_and_reloads_certificates() {
         ("tls.client.cert", &tls.join("cert.pem")),
         ("tls.client.key", &tls.join("key.pem")),
     ] {
-        cluster.node(1).add_args(&["--set", &format!("{key}={}", path.display())]);
+        cluster.node(1).set(&format!("{key}={}", path.display()));
     }
     cluster.start_member(1).await;
     let (log, rotated) = (logs.join("metcd.log"), logs.join("metcd.log.1"));

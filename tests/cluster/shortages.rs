@@ -181,7 +181,7 @@ async fn full_memory_store() {
                  with `metcd compact #`",
         ..store
     };
-    deletion.assert_is(cluster.call(Method::DELETE, 1, "/v1/kv?prefix=k/", None).await);
+    deletion.assert_is(cluster.delete(1, "/v1/kv?prefix=k/").await);
     assert_in_etcd(
         cluster,
         "deleterange",
@@ -218,7 +218,7 @@ async fn deletion_that_exceeds_the_memory_of_a_store_on_disk_fails_and_a_smaller
         advice: "delete fewer keys at once (`metcd del --prefix P --batches`), or add memory",
         remedy: "add memory",
     };
-    deletion.assert_is(cluster.call(Method::DELETE, 1, "/v1/kv?prefix=k/", None).await);
+    deletion.assert_is(cluster.delete(1, "/v1/kv?prefix=k/").await);
     assert_metrics(cluster, &["metcd_limit_rejections_total{limit=\"memory\"} 1"]).await;
     let output = run(cluster, &["del", "--prefix", "k/", "--batches", "--timeout", "60s"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

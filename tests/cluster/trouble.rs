@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use metcd_harness::load::{Writers, check};
-use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
+use metcd_harness::{Cluster, SOON, Setup, eventually, in_time, soon};
 use reqwest::Method;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+
+use crate::support::{cluster_id_of, until_leaderless, until_named};
 
 async fn code_of(response: reqwest::Response) -> (u16, String, String) {
     let status = response.status().as_u16();
@@ -28,16 +29,12 @@ async fn quorum_loss_reports_accurate_outcomes_and_recovers_automatically() {
         let leader = cluster.leader().await;
         let others: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader).collect();
         assert!(cluster.put(leader, "k", "before").await.unwrap().is_success());
-        for &id in &others {
-            cluster.node(id).kill();
-        }
+        cluster.kill_each(others.iter().copied());
         // The write is proposed, so its outcome is unknown.
         let early = put(&cluster, leader, "early").await;
         if early.2 == "not_applied" {
             // The machine stalled and the leader has already stepped down.
-            for &id in &others {
-                cluster.node(id).start();
-            }
+            cluster.start_each(others.iter().copied());
             cluster.all_ready().await;
             return None;
         }
@@ -45,10 +42,7 @@ async fn quorum_loss_reports_accurate_outcomes_and_recovers_automatically() {
         Some((leader, others))
     })
     .await;
-    soon("the leader of a minority to step down", async || {
-        cluster.status(leader).await["leader"].is_null()
-    })
-    .await;
+    until_leaderless("the leader of a minority to step down", &cluster, leader).await;
     let term = cluster.status(leader).await["term"].as_u64().unwrap();
     assert_eq!(put(&cluster, leader, "late").await, (503, "no_leader".into(), "not_applied".into()));
 
@@ -72,9 +66,7 @@ async fn quorum_loss_reports_accurate_outcomes_and_recovers_automatically() {
         "rule 20: failed pre-votes do not raise the term"
     );
 
-    for &id in &others {
-        cluster.node(id).start();
-    }
+    cluster.start_each(others.iter().copied());
     cluster.all_ready().await;
     assert_eq!(get("/health").await.unwrap().status(), 200);
     assert_eq!(cluster.get(leader, "late").await.0, 404);
@@ -106,7 +98,7 @@ async fn rule_30_both_listeners_limit_header_time_and_connections() {
             // The server may have closed the connection already.
             let _ = stream.write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
             let mut response = [0; 12];
-            let read = timeout(SOON, stream.read_exact(&mut response)).await.unwrap();
+            let read = in_time("a response", stream.read_exact(&mut response)).await;
             // The request can miss the header timeout on a busy machine.
             if read.is_err() || &response == b"HTTP/1.1 408" {
                 continue;
@@ -118,7 +110,7 @@ async fn rule_30_both_listeners_limit_header_time_and_connections() {
         }
         let mut last = open.pop().unwrap();
         let mut rest = String::new();
-        timeout(SOON, last.read_to_string(&mut rest)).await.unwrap().unwrap();
+        in_time("a response", last.read_to_string(&mut rest)).await.unwrap();
         assert!(
             rest.starts_with(" Too Many Requests\r\n") && rest.contains("overloaded"),
             "port {port}: {rest}"
@@ -133,9 +125,7 @@ async fn said_until_closed(port: u16, sent: &str) -> String {
     stream.write_all(sent.as_bytes()).await.unwrap();
     let mut response = String::new();
     // Ignore a reset after the response.
-    let _ = timeout(SOON, stream.read_to_string(&mut response))
-        .await
-        .expect("the connection is closed");
+    let _ = in_time("the connection is closed", stream.read_to_string(&mut response)).await;
     response
 }
 
@@ -276,7 +266,7 @@ async fn rule_24_a_member_that_can_send_and_cannot_be_reached_does_not_count_as_
             .then_some(())
     })
     .await;
-    let (status, response) = cluster.call(Method::DELETE, leader, &format!("/members/{other}"), None).await;
+    let (status, response) = cluster.delete(leader, &format!("/members/{other}")).await;
     assert_eq!((status, &response["code"]), (409, &"unsafe_change".into()), "{response}");
     cluster.links.heal();
     cluster.same_content(&cluster.ids()).await;
@@ -288,10 +278,7 @@ async fn rule_27_garbage_and_invalid_senders_have_no_effect() {
     let leader = cluster.leader().await;
     let ports: Vec<u16> = cluster.nodes.iter().flat_map(|node| [node.client_port, node.peer_port]).collect();
     let mut seed = crate::Seed(3);
-    let cluster_id = cluster.get_json(1, "/members").await.unwrap()["cluster_id"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let cluster_id = cluster_id_of(&cluster).await;
     let peer = format!("http://127.0.0.1:{}/raft", cluster.node(leader).peer_port);
     let other = leader % 3 + 1;
     let forged = [
@@ -307,15 +294,7 @@ async fn rule_27_garbage_and_invalid_senders_have_no_effect() {
         (format!("cluster={cluster_id};from={other};incarnation=0000000000000001;to=9"), 412),
         ("cluster=;;;".to_owned(), 400),
     ];
-    eventually("incarnations to be known", SOON, async || {
-        let table = cluster.get_json(leader, "/members").await?;
-        table["members"]
-            .as_array()?
-            .iter()
-            .all(|m| m["name"].as_str().is_some_and(|n| !n.is_empty()))
-            .then_some(())
-    })
-    .await;
+    until_named("incarnations to be known", &cluster, leader).await;
     // Retry, because a machine stall of one second also causes an election.
     soon("invalid requests without an election", async || {
         let term = cluster.status(leader).await["term"].clone();

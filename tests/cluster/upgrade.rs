@@ -150,10 +150,7 @@ pub async fn start_old(has_witness: bool) -> (Cluster, OsString, OsString) {
     let old = std::env::var_os("METCD_OLD").expect("METCD_OLD names the older program");
     let (wal, store) = engines();
     // Low thresholds also exercise snapshot creation and transfer.
-    let setup = Setup::of(3)
-        .engines(wal, store)
-        .set("raft.snapshot_entries=2000")
-        .set("raft.keep_entries=100");
+    let setup = Setup::of(3).engines(wal, store).snapshots(2000, 100);
     let mut cluster = Cluster::prepare(setup).await;
     if has_witness {
         cluster.node(WITNESS).add_args(&AS_WITNESS);
@@ -164,6 +161,13 @@ pub async fn start_old(has_witness: bool) -> (Cluster, OsString, OsString) {
     }
     cluster.all_ready().await;
     (cluster, old, binary())
+}
+
+/// Asserts that each of the members has exactly the acknowledged keys of a load.
+async fn assert_load_is_stored(cluster: &Cluster, ids: &[u64], acknowledged: u64) {
+    for &id in ids {
+        assert_eq!(cluster.all(id, "load/").await.len() as u64, acknowledged, "member {id}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -256,9 +260,7 @@ async fn rolling_upgrade_and_rollback_fail_no_request() {
     change(&mut cluster, &load, 3, &new).await;
 
     let acknowledged = load.end().await;
-    for id in cluster.ids() {
-        assert_eq!(cluster.all(id, "load/").await.len() as u64, acknowledged, "member {id}");
-    }
+    assert_load_is_stored(&cluster, &cluster.ids(), acknowledged).await;
     cluster.same_content(&cluster.ids()).await;
     none_quarantined(&cluster).await;
     assert_no_new_warnings(&cluster);
@@ -315,21 +317,15 @@ async fn members_with_etcds_flags_are_upgraded_and_rolled_back() {
     }
     assert!(cluster.node(2).data_dir.join("snapshots/other").exists());
 
-    let acknowledged = load.end().await;
-    for id in cluster.ids() {
-        assert_eq!(cluster.all(id, "load/").await.len() as u64, acknowledged, "member {id}");
-    }
+    assert_load_is_stored(&cluster, &cluster.ids(), load.end().await).await;
     cluster.same_content(&cluster.ids()).await;
     none_quarantined(&cluster).await;
 }
 
 /// Checks that both data members have all writes of the load, and deletes these keys for the next load.
 async fn end_and_verify(cluster: &Cluster, load: Load) {
-    let acknowledged = load.end().await;
-    for id in [1, 2] {
-        assert_eq!(cluster.all(id, "load/").await.len() as u64, acknowledged, "member {id}");
-    }
-    let (status, response) = cluster.call(reqwest::Method::DELETE, 1, "/v1/kv?prefix=load/", None).await;
+    assert_load_is_stored(&cluster, &[1, 2], load.end().await).await;
+    let (status, response) = cluster.delete(1, "/v1/kv?prefix=load/").await;
     assert_eq!(status, 200, "{response}");
 }
 
@@ -415,7 +411,7 @@ async fn feature_level_rises_with_the_last_member_and_excludes_older_binaries() 
     change(&mut cluster, &load, 1, &next).await;
     change(&mut cluster, &load, 2, &next).await;
     change(&mut cluster, &load, 1, &own).await;
-    cluster.node(1).add_args(&["--set", &format!("cluster.feature_level={first}")]);
+    cluster.node(1).set(&format!("cluster.feature_level={first}"));
     change(&mut cluster, &load, 1, &next).await;
     change(&mut cluster, &load, 3, &next).await;
     load.progress(1000).await;
@@ -454,8 +450,5 @@ async fn feature_level_rises_with_the_last_member_and_excludes_older_binaries() 
     assert!(!joining.ended(SOON).await.success());
     let log = joining.log_text();
     assert!(log.contains(&format!("has feature level {}", first + 1)), "{log}");
-    let acknowledged = load.end().await;
-    for id in [1, 2, 3] {
-        assert_eq!(cluster.all(id, "load/").await.len() as u64, acknowledged, "member {id}");
-    }
+    assert_load_is_stored(&cluster, &[1, 2, 3], load.end().await).await;
 }

@@ -4,7 +4,6 @@ use std::process::Output;
 
 use metcd_harness::load::Writers;
 use metcd_harness::{Cluster, SOON, Setup, eventually, metcd_path, program};
-use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::backup::caught_up;
@@ -47,7 +46,7 @@ async fn assert_enforced(cluster: &Cluster, id: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quotas_survive_a_snapshot_from_the_leader_a_crash_and_a_restore() {
-    let mut cluster = Cluster::prepare(Setup::of(3).set("raft.snapshot_entries=20").set("raft.keep_entries=1")).await;
+    let mut cluster = Cluster::prepare(Setup::of(3).snapshots(20, 1)).await;
     crate::stores::start_with_each_store(&mut cluster).await;
     cluster.have_lead(1, 1).await;
     cluster.node(3).kill();
@@ -59,8 +58,7 @@ async fn quotas_survive_a_snapshot_from_the_leader_a_crash_and_a_restore() {
     })
     .await;
     cluster.start_member(3).await;
-    cluster.node(2).kill();
-    cluster.node(2).start();
+    cluster.node(2).restart();
     cluster.all_ready().await;
     for id in cluster.ids() {
         assert_enforced(&cluster, id).await;
@@ -70,7 +68,7 @@ async fn quotas_survive_a_snapshot_from_the_leader_a_crash_and_a_restore() {
     // A higher quota applies at once on other members.
     json_of(&cluster, 1, &["quota", "set", "q/", "3000", "--per-child"]).await;
     assert_eq!(cluster.put(2, "q/full/3", "").await.unwrap(), 201);
-    cluster.call(Method::DELETE, 2, "/q/full/3", None).await;
+    cluster.delete(2, "/q/full/3").await;
     json_of(&cluster, 1, &["quota", "set", "q/", "2000", "--per-child"]).await;
 
     let file = back_up(&mut cluster, "backup");
@@ -85,7 +83,7 @@ async fn quotas_survive_a_snapshot_from_the_leader_a_crash_and_a_restore() {
 async fn quotas_and_top_work_with_a_witness_and_the_continuous_backup() {
     let store = Store::directory();
     let mut cluster = Cluster::prepare(store.configure(Setup::of(3))).await;
-    cluster.node(3).add_args(&["--set", "node.witness=true"]);
+    cluster.node(3).set("node.witness=true");
     cluster.start_all().await;
     caught_up(&cluster).await;
     fill_quota(&cluster).await;

@@ -59,7 +59,7 @@ fn role(prefixes: &[&str]) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn auth_requests_need_the_feature_level_of_every_initial_member() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
-    cluster.node(3).add_args(&["--set", "cluster.feature_level=1"]);
+    cluster.node(3).set("cluster.feature_level=1");
     cluster.start_all().await;
     let late = json!({ "permissions": [] });
     soon("the error not_ready", async || {
@@ -240,7 +240,7 @@ async fn joining_member_serves_no_request_before_it_has_the_auth_state() {
     let newcomer = 4;
     cluster.links.isolate(newcomer, &cluster.ids());
     let node = cluster.joiner(Some(newcomer));
-    node.add_args(&["--set", &format!("cluster.join_token_file={}", file.display())]);
+    node.set(&format!("cluster.join_token_file={}", file.display()));
     node.start();
     let status = async || {
         let (status, response) = ask(&cluster, newcomer, "", "GET /status", &Value::Null).await;

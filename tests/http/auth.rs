@@ -11,6 +11,7 @@ mod usage;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use metcd_harness::assert_contains;
 use serde_json::json;
 
 use crate::support::{Answer, Server, wait_until};
@@ -121,7 +122,7 @@ fn password_authenticates_until_it_is_changed() {
     let server = &guarded.server;
     let token = guarded.user("alice", &json!([{"access": "readwrite", "prefix": "a/"}]));
     let set = |password: &str| json!({ "password": password }).to_string();
-    let login = |user: &str, password: &str| server.post("/v1/auth/login", &json!({"user": user, "password": password}));
+    let login = |user: &str, password: &str| server.login(user, password);
     let basic = |password: &str| format!("Basic {}", base64(&format!("alice:{password}")));
     let put_as = |password: &str| server.send("PUT", "/a/1", &[("Authorization", &basic(password))], b"x").status;
 
@@ -152,7 +153,7 @@ fn password_authenticates_until_it_is_changed() {
         "{rejected:?}"
     );
 
-    login("alice", &"x".repeat(20_000)).refused(400, "invalid_request");
+    login("alice", &"x".repeat(20_000)).invalid();
 
     // Users can change only their own password, and need the old one.
     let change = |old: &str| json!({"old_password": old, "password": "battery staple"}).to_string();
@@ -162,9 +163,7 @@ fn password_authenticates_until_it_is_changed() {
     guarded
         .send(&token, "PATCH /v1/auth/users/bob", &change("x"))
         .refused(403, "permission_denied");
-    guarded
-        .send(&token, "PATCH /v1/auth/users/alice", &change("wrong"))
-        .refused(400, "invalid_request");
+    guarded.send(&token, "PATCH /v1/auth/users/alice", &change("wrong")).invalid();
     guarded.root("PUT /v1/auth/users/alice", r#"{"roles":["of-alice"]}"#);
     assert_eq!(
         guarded
@@ -179,7 +178,7 @@ fn password_authenticates_until_it_is_changed() {
     guarded.root("PATCH /v1/auth/users/alice", r#"{"password":null}"#);
     assert_eq!(put_as("battery staple"), 401);
     let short = guarded.send(&guarded.root, "PATCH /v1/auth/users/alice", &set("seven77"));
-    short.refused(400, "invalid_request");
+    short.invalid();
 }
 
 /// A user can have 1,000 tokens, and etcd clients log in at each start.
@@ -209,7 +208,7 @@ fn etcd_logins_share_a_token_while_it_is_valid() {
     let wrong = sign_in("battery staple");
     assert!(wrong.status == 400 && !wrong.text().contains("mct_"), "{wrong:?}");
     // HTTP logins are not shared, because logging out revokes them.
-    let login = || token(&server.post("/v1/auth/login", &json!({"user": "alice", "password": "correct horse"})));
+    let login = || token(&server.login("alice", "correct horse"));
     let own = [login(), login()];
     assert!(own[0] != own[1] && !given.contains(&own[0]) && !given.contains(&own[1]));
 
@@ -409,7 +408,7 @@ fn revocation_takes_effect_immediately() {
     while let Some(chunk) = watch.chunk() {
         rest.push_str(&String::from_utf8(chunk).unwrap());
     }
-    assert!(rest.contains("event: error") && rest.contains("permission_denied"), "{rest}");
+    assert_contains(&rest, &["event: error", "permission_denied"]);
     assert!(!rest.contains("a/3"), "{rest}");
     guarded
         .send_with(&alice, "PUT /a/1", &key, "alice")
@@ -571,7 +570,7 @@ fn last_administrator_cannot_be_removed() {
     assert_eq!(guarded.send(&eve, "GET /v1/auth/users", "").status, 200);
     guarded
         .send(&eve, "PUT /v1/auth/users/anonymous", r#"{"roles":["root"]}"#)
-        .refused(400, "invalid_request");
+        .invalid();
     // The roles of `anonymous` apply without credentials, but not with an invalid token.
     assert_eq!(
         guarded

@@ -42,11 +42,9 @@ fn folder_pages_share_one_revision() {
     );
 
     for rejected in ["delimiter=", "start=a&delimiter=/", "count_only=true&delimiter=/"] {
-        server.get(&format!("/v1/kv?{rejected}")).refused(400, "invalid_request");
+        server.get(&format!("/v1/kv?{rejected}")).invalid();
     }
-    server
-        .send("GET", "/v1/kv?delimiter=/", &NDJSON, b"")
-        .refused(400, "invalid_request");
+    server.send("GET", "/v1/kv?delimiter=/", &NDJSON, b"").invalid();
 }
 
 #[test]
@@ -76,7 +74,7 @@ fn changes_are_listed_newest_first_with_or_without_values() {
     assert_eq!((&page["changes"][0]["revision"], &page["next"]), (&3.into(), &3.into()));
     assert!(page["changes"][0]["events"][0]["kv"].get("value").is_none());
     for rejected in ["", "key=a&prefix=a", "key=a&limit=0", "key=a&values=no"] {
-        server.get(&format!("/v1/changes?{rejected}")).refused(400, "invalid_request");
+        server.get(&format!("/v1/changes?{rejected}")).invalid();
     }
     server.post("/v1/compact", &json!({"revision": 4}));
     assert_eq!(server.get("/v1/changes?prefix=&before=4").json(), json!({"changes": []}));

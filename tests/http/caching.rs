@@ -3,7 +3,7 @@
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 
-use crate::support::{Server, TIMEOUT};
+use crate::support::{STATUS_PATHS, Server, TIMEOUT};
 
 const JSON: (&str, &str) = ("Accept", "application/json");
 const NDJSON: (&str, &str) = ("Accept", "application/x-ndjson");
@@ -43,16 +43,7 @@ fn no_response_is_cached_or_compressed() {
     assert_eq!(kept_by_nobody("GET", "/a", &[("If-Match", "\"2\"")], ""), 412);
     assert_eq!(kept_by_nobody("POST", "/v1/compact", &[], r#"{"revision":3}"#), 200);
     assert_eq!(kept_by_nobody("GET", "/a?revision=2", &[], ""), 410);
-    for target in [
-        "/",
-        "/livez",
-        "/readyz",
-        "/health",
-        "/status",
-        "/version",
-        "/metrics",
-        "/openapi.json",
-    ] {
+    for target in STATUS_PATHS {
         assert_eq!(kept_by_nobody("GET", target, &[], ""), 200, "{target}");
         assert_eq!(kept_by_nobody("HEAD", target, &[], ""), 200, "{target}");
     }

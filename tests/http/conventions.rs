@@ -1,8 +1,9 @@
 //! Conventions of all routes: key encoding, parameters, response headers, limits and origins.
 
+use metcd_harness::assert_contains;
 use serde_json::json;
 
-use crate::support::Server;
+use crate::support::{STATUS_PATHS, Server};
 
 #[test]
 fn a_key_is_everything_after_the_first_slash_decoded_once() {
@@ -61,8 +62,8 @@ fn unknown_and_repeated_parameters_change_nothing() {
     rejected.refused(400, "unknown_parameter");
     assert!(rejected.json()["detail"].as_str().unwrap().contains("tll"));
     assert_eq!(rejected.json()["outcome"], "not_applied");
-    server.put("/a?ttl=30s&ttl=30s", "x").refused(400, "invalid_request");
-    server.get("/a?timeout=61s").refused(400, "invalid_request");
+    server.put("/a?ttl=30s&ttl=30s", "x").invalid();
+    server.get("/a?timeout=61s").invalid();
     server.get("/a").refused(404, "not_found");
 }
 
@@ -90,20 +91,14 @@ fn a_body_over_the_limit_is_rejected_while_it_streams() {
 fn unsupported_conditions_are_rejected() {
     let server = Server::start();
     let condition = [("If-Match", "\"1\"")];
-    server.send("POST", "/v1/txn", &condition, b"{}").refused(400, "invalid_request");
-    server
-        .send("POST", "/v1/leases", &condition, b"{\"ttl\":3}")
-        .refused(400, "invalid_request");
-    server
-        .send("POST", "/v1/compact", &condition, b"{\"revision\":1}")
-        .refused(400, "invalid_request");
-    server
-        .send("PUT", "/a", &[("Content-Range", "bytes 0-2/5")], b"abc")
-        .refused(400, "invalid_request");
+    server.send("POST", "/v1/txn", &condition, b"{}").invalid();
+    server.send("POST", "/v1/leases", &condition, b"{\"ttl\":3}").invalid();
+    server.send("POST", "/v1/compact", &condition, b"{\"revision\":1}").invalid();
+    server.send("PUT", "/a", &[("Content-Range", "bytes 0-2/5")], b"abc").invalid();
     for (method, target) in [("PUT", "/a"), ("POST", "/v1/elections/a")] {
         for coding in ["gzip", "identity, br"] {
             let response = server.send(method, target, &[("Content-Encoding", coding)], b"abc");
-            response.refused(400, "invalid_request");
+            response.invalid();
         }
     }
     assert_eq!(server.get("/a").status, 404);
@@ -168,12 +163,7 @@ fn unsupported_methods_get_405_with_allow_and_the_correct_url() {
         response.refused(405, code);
         assert_eq!(response.header("allow"), allow, "{method} {target}");
     }
-    assert!(
-        server.delete("/v1/x%20y").json()["detail"]
-            .as_str()
-            .unwrap()
-            .contains("/v1/kv/v1/x%20y")
-    );
+    assert_contains(server.delete("/v1/x%20y").json()["detail"].as_str().unwrap(), &["/v1/kv/v1/x%20y"]);
     for method in ["GET", "OPTIONS"] {
         server.send(method, "/v1/nope", &[], b"").refused(404, "unknown_route");
     }
@@ -181,7 +171,7 @@ fn unsupported_methods_get_405_with_allow_and_the_correct_url() {
     // `*` addresses the server and is not a key.
     assert_eq!(server.send("OPTIONS", "*", &[], b"").status, 204);
     for method in ["GET", "PUT", "DELETE"] {
-        server.send(method, "*", &[], b"").refused(400, "invalid_request");
+        server.send(method, "*", &[], b"").invalid();
     }
     assert_eq!(server.put("/*", "a key").status, 201);
 }
@@ -192,13 +182,11 @@ fn json_is_parsed_regardless_of_the_content_type() {
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     assert_eq!(server.send("POST", "/v1/txn", &form, b"{}").status, 200);
     let rejected = server.send("POST", "/v1/leases", &[], br#"{"ttl":3,"tll":3}"#);
-    rejected.refused(400, "invalid_request");
+    rejected.invalid();
     assert!(rejected.json()["detail"].as_str().unwrap().contains("tll"));
-    server
-        .send("POST", "/v1/leases", &[], br#"{"ttl":3} x"#)
-        .refused(400, "invalid_request");
+    server.send("POST", "/v1/leases", &[], br#"{"ttl":3} x"#).invalid();
     for (target, body) in [("/v1/txn", &b"[]"[..]), ("/v1/leases", b" [30]")] {
-        server.send("POST", target, &[], body).refused(400, "invalid_request");
+        server.send("POST", target, &[], body).invalid();
     }
     assert_eq!(server.get("/v1/leases").json()["leases"], serde_json::json!([]));
 }
@@ -231,9 +219,7 @@ fn oversized_targets_and_headers_get_distinct_errors() {
     // The longest valid list request: two fully escaped keys and a token.
     let bound = "%FF".repeat(4096);
     let token = "A".repeat(5_600);
-    server
-        .get(&format!("/v1/kv?start={bound}&end={bound}&after={token}"))
-        .refused(400, "invalid_request");
+    server.get(&format!("/v1/kv?start={bound}&end={bound}&after={token}")).invalid();
 }
 
 #[test]
@@ -244,21 +230,18 @@ fn a_typo_is_reported_before_a_missing_field() {
     assert!(watch.text().contains("`kye`; did you mean `key`?"), "{}", watch.text());
     for then in [r#"{"put":{"key":"a","value":"b"},"x":{}}"#, r#"{"x":{}}"#] {
         let txn = server.send("POST", "/v1/txn", &[], format!(r#"{{"then":[{then}]}}"#).as_bytes());
-        txn.refused(400, "invalid_request");
-        assert!(txn.text().contains("then[0]") && txn.text().contains("`x`"), "{}", txn.text());
+        txn.invalid();
+        assert_contains(&txn.text(), &["then[0]", "`x`"]);
     }
     for then in ["{}", r#"{"put":{"key":"a","value":"b"},"get":{"key":"a"}}"#] {
         let txn = server.send("POST", "/v1/txn", &[], format!(r#"{{"then":[{then}]}}"#).as_bytes());
-        txn.refused(400, "invalid_request");
+        txn.invalid();
         assert!(txn.text().contains("exactly one of"), "{}", txn.text());
     }
-    let lease = server.send("POST", "/v1/leases", &[], br#"{"ttl":60}"#).json()["id"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let lease = server.grant(60);
     let keepalive = format!("/v1/leases/{lease}/keepalive");
     let renewed = server.send("POST", &keepalive, &[], br#"{"tll":60}"#);
-    renewed.refused(400, "invalid_request");
+    renewed.invalid();
     assert!(renewed.text().contains("`tll`"), "{}", renewed.text());
     assert_eq!(server.send("POST", &keepalive, &[], b"{}").status, 200);
     server.get("/v1/watch?key=%zz").refused(400, "invalid_key");
@@ -267,20 +250,9 @@ fn a_typo_is_reported_before_a_missing_field() {
 #[test]
 fn every_request_may_have_a_timeout() {
     let server = Server::start();
-    for path in [
-        "/",
-        "/livez",
-        "/readyz",
-        "/health",
-        "/status",
-        "/version",
-        "/metrics",
-        "/openapi.json",
-        "/members",
-        "/leader",
-    ] {
+    for path in STATUS_PATHS.into_iter().chain(["/members", "/leader"]) {
         assert_eq!(server.get(&format!("{path}?timeout=30s")).status, 200, "{path}");
-        server.get(&format!("{path}?timeout=soon")).refused(400, "invalid_request");
+        server.get(&format!("{path}?timeout=soon")).invalid();
     }
 }
 
@@ -320,7 +292,7 @@ fn a_hash_sign_in_a_target_is_rejected() {
         ("DELETE", "/v1/kv?prefix=#tmp/"),
         ("GET", "/color?prev#=true"),
     ] {
-        server.send(method, target, &[], b"x").refused(400, "invalid_request");
+        server.send(method, target, &[], b"x").invalid();
     }
     assert_eq!(server.get("/color").text(), "keep");
     server.put("/color%23red", "red");
@@ -336,7 +308,7 @@ fn a_coding_other_than_chunked_is_rejected() {
     let server = Server::start();
     for coding in ["gzip, chunked", "foo, chunked"] {
         let response = server.send("PUT", "/a", &[("Transfer-Encoding", coding)], b"1\r\nx\r\n0\r\n\r\n");
-        response.refused(400, "invalid_request");
+        response.invalid();
         assert_eq!(response.json()["outcome"], "not_applied");
     }
     let response = server.send("PUT", "/a", &[("Transfer-Encoding", "Chunked")], b"1\r\nx\r\n0\r\n\r\n");
@@ -350,7 +322,7 @@ fn a_form_upload_is_rejected_with_the_alternative() {
     let content_type = [("Content-Type", "Multipart/Form-Data; boundary=b")];
     for (method, target) in [("PUT", "/a"), ("POST", "/v1/txn")] {
         let response = server.send(method, target, &content_type, form);
-        response.refused(400, "invalid_request");
+        response.invalid();
         assert!(response.text().contains("--data-binary"), "{response:?}");
     }
     // Neither the header nor the bytes are a form without the other.

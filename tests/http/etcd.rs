@@ -14,14 +14,15 @@ fn descriptors() -> DescriptorPool {
     DescriptorPool::decode(&include_bytes!("../../src/storage/etcd_proto/descriptors.bin")[..]).unwrap()
 }
 
+fn grpc_request(url: &str, message: &[u8]) -> http::Request<Full<bytes::Bytes>> {
+    let frame = [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat();
+    let request = http::Request::post(url).header("content-type", "application/grpc");
+    request.header("te", "trailers").body(Full::new(frame.into())).unwrap()
+}
+
 /// Makes a gRPC call. Returns the framed response messages and the status.
 pub fn grpc(server: &Server, path: &str, message: &[u8]) -> (Vec<u8>, String) {
-    let frame = [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat();
-    let request = http::Request::post(format!("http://some.name.elsewhere{path}"))
-        .header("content-type", "application/grpc")
-        .header("te", "trailers")
-        .body(Full::new(bytes::Bytes::from(frame)))
-        .unwrap();
+    let request = grpc_request(&format!("http://some.name.elsewhere{path}"), message);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let socket = tokio::net::TcpStream::connect(&server.address).await.unwrap();
@@ -334,13 +335,8 @@ fn slow_watcher_gets_no_events_after_losing_its_permission() {
 
     // From `a/` up to `a0`, from revision 2 on, in fragments.
     let create = b"\x0a\x0c\x0a\x02a/\x12\x02a0\x18\x02\x40\x01";
-    let frame = [&[0, 0, 0, 0, create.len() as u8], &create[..]].concat();
-    let request = http::Request::post("http://localhost/etcdserverpb.Watch/Watch")
-        .header("content-type", "application/grpc")
-        .header("te", "trailers")
-        .header("authorization", alice)
-        .body(Full::new(bytes::Bytes::from(frame)))
-        .unwrap();
+    let mut request = grpc_request("http://localhost/etcdserverpb.Watch/Watch", create);
+    request.headers_mut().insert("authorization", alice.parse().unwrap());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let told = runtime.block_on(async {
         let socket = tokio::net::TcpStream::connect(&server.address).await.unwrap();

@@ -94,12 +94,12 @@ fn writes_over_a_limit_are_not_proposed() {
     let put = |number: u64| json!({"put": {"key": format!("t{number}"), "value": "x"}});
     costs_nothing("too many operations", &|_| {
         let puts: Vec<Value> = (0..129).map(put).collect();
-        server.post("/v1/txn", &json!({"then": puts})).refused(400, "invalid_request");
+        server.post("/v1/txn", &json!({"then": puts})).invalid();
     });
     costs_nothing("too many comparisons", &|_| {
         let compare = json!({"key": "a", "target": "version", "op": "=", "value": 0});
         let txn = json!({"compare": vec![compare; 129], "then": [put(0)]});
-        server.post("/v1/txn", &txn).refused(400, "invalid_request");
+        server.post("/v1/txn", &txn).invalid();
     });
     costs_nothing("a value that is too large", &|_| {
         server.put("/large", &"x".repeat(1025)).refused(413, "value_too_large");

@@ -74,7 +74,7 @@ fn a_failed_condition_changes_nothing() {
     put("If-Match", "\"9\"").refused(412, "precondition_failed");
     put("If-Match", "W/\"2\"").refused(412, "precondition_failed");
     assert_eq!(put("If-Match", "\"9\", \"2-json\"").status, 204);
-    put("If-Match", "3").refused(400, "invalid_request");
+    put("If-Match", "3").invalid();
     let delete = |tag| server.send("DELETE", "/a", &[("If-Match", tag)], b"");
     delete("\"2\"").refused(412, "precondition_failed");
     assert_eq!(delete("\"3\"").status, 204);
@@ -167,7 +167,7 @@ fn the_raw_parameter_overrides_accept() {
         );
     }
     assert_eq!(get("/a?raw=false").json()["value"], "x");
-    get("/a?raw=yes").refused(400, "invalid_request");
+    get("/a?raw=yes").invalid();
 }
 
 /// Caches remove condition headers and cannot handle a 304 for an unconditional request.
@@ -200,7 +200,7 @@ fn a_long_poll_accepts_the_revision_in_the_url() {
     server.put("/a", "three");
     assert_eq!(waiting.finish(false).text(), "three");
 
-    server.get("/a?after=2").refused(400, "invalid_request");
+    server.get("/a?after=2").invalid();
     server.get("/a?wait=60s&after=99").refused(400, "future_revision");
     // A lagging member waits for the revision, as with `min_revision`.
     server
@@ -258,8 +258,8 @@ fn a_long_poll_blocks_until_the_key_changes() {
     let waiting = server.begin("GET", "/a?wait=60s", &[("If-None-Match", "\"3\"")], b"");
     server.delete("/a");
     waiting.finish(false).refused(404, "not_found");
-    server.get("/a?wait=11m").refused(400, "invalid_request");
-    server.get("/a?wait=1s&revision=2").refused(400, "invalid_request");
+    server.get("/a?wait=11m").invalid();
+    server.get("/a?wait=1s&revision=2").invalid();
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn an_idempotency_key_replays_the_first_response() {
     for bad in ["", &"k".repeat(65), "\u{e9}"] {
         for (method, target) in [("PUT", "/a"), ("DELETE", "/v1/auth/roles/none")] {
             let response = server.send(method, target, &[("Idempotency-Key", bad)], b"");
-            response.refused(400, "invalid_request");
+            response.invalid();
         }
     }
 }
@@ -379,7 +379,7 @@ fn serializable_reads_wait_for_min_revision() {
     server
         .get("/a?consistency=serializable&min_revision=99&timeout=100ms")
         .refused(504, "timeout");
-    server.get("/a?consistency=eventual").refused(400, "invalid_request");
+    server.get("/a?consistency=eventual").invalid();
 }
 
 #[test]
@@ -413,10 +413,7 @@ fn a_ttl_leaves_no_orphaned_lease() {
     // A new TTL replaces the lease.
     server.put("/a?ttl=90s", "y");
     assert_eq!(leases(), 1);
-    let shared = server.post("/v1/leases", &json!({"ttl": 60})).json()["id"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let shared = server.grant(60);
     server.put(&format!("/a?lease={shared}"), "z");
     assert_eq!(leases(), 1);
     server.put("/b?ttl=60s", "x");
@@ -453,7 +450,7 @@ fn all_writes_support_idempotency_keys() {
     replayed.refused(412, "precondition_failed");
     assert_eq!(replayed.header("idempotent-replayed"), "true");
     // A request that fails validation does not use up its key.
-    send("PUT", "/c?ttl=1x", "refused", "x").refused(400, "invalid_request");
+    send("PUT", "/c?ttl=1x", "refused", "x").invalid();
     assert_eq!(send("PUT", "/c", "refused", "x").status, 201);
 }
 

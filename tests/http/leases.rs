@@ -35,8 +35,8 @@ fn a_lease_is_granted_shown_kept_alive_and_revoked() {
         .post(&format!("/v1/leases/{id}/keepalive"), &json!({}))
         .refused(404, "lease_not_found");
     server.put(&format!("/a?lease={id}"), "x").refused(404, "lease_not_found");
-    server.get("/v1/leases/abc").refused(400, "invalid_request");
-    server.post("/v1/leases", &json!({"ttl": 0})).refused(400, "invalid_request");
+    server.get("/v1/leases/abc").invalid();
+    server.post("/v1/leases", &json!({"ttl": 0})).invalid();
 }
 
 #[test]
@@ -48,17 +48,14 @@ fn a_key_with_a_ttl_expires_unless_it_is_rewritten() {
     until("the key expires", || server.get("/goes").status == 404);
     assert_eq!(server.get("/stays").text(), "y");
     assert_eq!(server.get("/v1/leases").json()["leases"], json!([]));
-    server.put("/a?ttl=1s&lease=1", "").refused(400, "invalid_request");
-    server.put("/a?ttl=1x", "").refused(400, "invalid_request");
+    server.put("/a?ttl=1s&lease=1", "").invalid();
+    server.put("/a?ttl=1x", "").invalid();
 }
 
 #[test]
 fn an_expired_lease_deletes_its_keys_in_one_revision() {
     let server = Server::start();
-    let id = server.post("/v1/leases", &json!({"ttl": 600})).json()["id"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let id = server.grant(600);
     for key in ["a", "b", "c"] {
         assert_eq!(server.put(&format!("/{key}?lease={id}"), "x").status, 201);
     }
@@ -72,10 +69,7 @@ fn an_expired_lease_deletes_its_keys_in_one_revision() {
 #[test]
 fn a_keepalive_resets_the_ttl() {
     let server = Server::start();
-    let id = server.post("/v1/leases", &json!({"ttl": 600})).json()["id"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let id = server.grant(600);
     server.put(&format!("/a?lease={id}"), "x");
     let remaining = || server.get(&format!("/v1/leases/{id}")).json()["remaining"].as_f64().unwrap();
     wait_until(|| remaining() < 599.5);
@@ -96,9 +90,7 @@ fn a_lease_can_be_migrated_with_its_id_and_remaining_ttl() {
         json!({"id": "7587891234567890123", "ttl": 600})
     );
     server.post("/v1/leases", &known).refused(409, "lease_exists");
-    server
-        .post("/v1/leases", &json!({"ttl": 600, "id": 0}))
-        .refused(400, "invalid_request");
+    server.post("/v1/leases", &json!({"ttl": 600, "id": 0})).invalid();
     let lease = "/v1/leases/7587891234567890123";
     let remaining = || server.get(lease).json()["remaining"].as_f64().unwrap();
     let renewed = server.post(&format!("{lease}/keepalive?remaining=60s"), &json!({}));
@@ -125,14 +117,14 @@ fn the_revision_can_jump_forward() {
     );
     server.get("/a?revision=2").refused(410, "compacted");
     assert_eq!((server.get("/a").text().as_str(), server.put("/a", "2").revision()), ("1", 7_001));
-    leap(u64::MAX).refused(400, "invalid_request");
+    leap(u64::MAX).invalid();
 }
 
 #[test]
 fn leases_and_tokens_accept_a_duration_as_ttl() {
     let server = Server::start();
     assert_eq!(server.post("/v1/leases", &json!({"ttl": "1m30s"})).json()["ttl"], 90);
-    server.post("/v1/leases", &json!({"ttl": "soon"})).refused(400, "invalid_request");
+    server.post("/v1/leases", &json!({"ttl": "soon"})).invalid();
     assert_eq!(server.put("/v1/auth/users/alice", "{}").status, 201);
     assert_eq!(
         server.post("/v1/auth/tokens", &json!({"user": "alice", "ttl": "8h"})).json()["ttl"],

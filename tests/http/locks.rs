@@ -1,5 +1,6 @@
 //! Locks, elections and fenced writes.
 
+use metcd_harness::assert_contains;
 use serde_json::{Value, json};
 
 use crate::support::{Answer, Exchange, Server, wait_until};
@@ -184,7 +185,7 @@ fn a_retry_marks_its_entry_at_each_level() {
 fn keep_place_outlasts_the_wait_and_a_disconnect() {
     let server = Server::start();
     grant(&server, 7);
-    post(&server, "/v1/locks/job?keep_place=true", "").refused(400, "invalid_request");
+    post(&server, "/v1/locks/job?keep_place=true", "").invalid();
     for (tenure, headers) in [("lease=7", &[][..]), ("ttl=10m", &[("Idempotency-Key", "k")][..])] {
         let query = format!("&{tenure}&keep_place=true");
         let poll = |wait: &str| server.send("POST", &format!("/v1/locks/job?wait={wait}{query}"), headers, b"");
@@ -281,7 +282,7 @@ fn nested_names_and_data_do_not_block_and_are_listed_correctly() {
 
     // Lease 16 has the key `old/10` too, but is another contender.
     grant(&server, 16);
-    post(&server, "/v1/locks/old?lease=16", "").refused(400, "invalid_request");
+    post(&server, "/v1/locks/old?lease=16", "").invalid();
     let etcd = post(&server, "/v3/lock/lock", r#"{"name":"b2xk","lease":16}"#);
     assert!(etcd.text().contains("use another lease"), "{etcd:?}");
     post(&server, "/v1/locks/old", "").refused(409, "lock_held");
@@ -298,12 +299,7 @@ fn no_lock_request_waits_for_data_returns_it_or_deletes_it() {
     let content = || server.get("/v1/kv?prefix=job/").json()["kvs"].take();
     let before = content();
     assert_eq!(holder(&server), Value::Null);
-    assert!(
-        server
-            .post("/v3/election/leader", &json!({"name": "am9i"}))
-            .text()
-            .contains("no leader")
-    );
+    assert_contains(&server.post("/v3/election/leader", &json!({"name": "am9i"})).text(), &["no leader"]);
     server
         .delete(&format!("/v1/locks/job?fencing_token={created}"))
         .refused(412, "lock_lost");
@@ -312,11 +308,9 @@ fn no_lock_request_waits_for_data_returns_it_or_deletes_it() {
         .put(&format!("/k?lock=job&fencing_token={created}"), "")
         .refused(412, "lock_lost");
     let data = json!({"name": "am9i", "key": "am9iLzEwMDE=", "rev": created});
-    assert!(
-        server
-            .post("/v3/election/proclaim", &json!({"leader": data}))
-            .text()
-            .contains("not leader")
+    assert_contains(
+        &server.post("/v3/election/proclaim", &json!({"leader": data})).text(),
+        &["not leader"],
     );
     assert_eq!(server.post("/v3/election/resign", &json!({"leader": data})).status, 200);
     assert_eq!(server.post("/v3/lock/unlock", &json!({"key": data["key"]})).status, 200);

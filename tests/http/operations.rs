@@ -29,21 +29,21 @@ fn the_cluster_describes_itself() {
 fn membership_requests_are_checked() {
     let server = Server::start();
     let add = |body| server.post("/members", &body);
-    add(json!({"id": 4})).refused(400, "invalid_request");
-    add(json!({"id": 0, "peer_url": "http://127.0.0.1:1"})).refused(400, "invalid_request");
-    add(json!({"id": 4, "peer_url": "ftp://127.0.0.1:1"})).refused(400, "invalid_request");
-    add(json!({"id": 4, "peer_url": "http://0.0.0.0:1"})).refused(400, "invalid_request");
+    add(json!({"id": 4})).invalid();
+    add(json!({"id": 0, "peer_url": "http://127.0.0.1:1"})).invalid();
+    add(json!({"id": 4, "peer_url": "ftp://127.0.0.1:1"})).invalid();
+    add(json!({"id": 4, "peer_url": "http://0.0.0.0:1"})).invalid();
     add(json!({"id": 1, "peer_url": "http://127.0.0.1:1"})).refused(409, "member_exists");
     server.delete("/members/1").refused(409, "unsafe_change");
     server.delete("/members/9").refused(404, "member_not_found");
-    server.delete("/members/x").refused(400, "invalid_request");
+    server.delete("/members/x").invalid();
     let learner = json!({"remove": 1, "add": {"peer_url": "http://127.0.0.1:9", "role": "learner"}});
     let learner = server.post("/members/replace", &learner);
-    learner.refused(400, "invalid_request");
+    learner.invalid();
     assert!(learner.text().contains("`add.role`"), "{learner:?}");
     server.post("/members/1/promote", &json!({})).refused(409, "not_a_learner");
     server.post("/leader", &json!({"id": 9})).refused(404, "member_not_found");
-    server.send("PATCH", "/members/1", &[], b"{}").refused(400, "invalid_request");
+    server.send("PATCH", "/members/1", &[], b"{}").invalid();
     let renamed = server.send("PATCH", "/members/1", &[], br#"{"name":"bob"}"#);
     assert_eq!((renamed.status, &renamed.json()["name"]), (200, &json!("bob")));
 }
@@ -184,7 +184,7 @@ fn the_log_filter_changes_at_run_time() {
     assert_eq!(server.get("/debug/log").text(), "info\n");
     assert_eq!(server.put("/debug/log", "info,metcd=debug\n").text(), "info,metcd=debug\n");
     assert_eq!(server.get("/debug/log").text(), "info,metcd=debug\n");
-    server.put("/debug/log", "metcd=loud").refused(400, "invalid_request");
+    server.put("/debug/log", "metcd=loud").invalid();
 }
 
 #[test]

@@ -54,13 +54,9 @@ fn pages_share_one_revision_and_tokens_are_bound_to_their_query() {
         (&json!(revision), &json!(5), &json!(false), &Value::Null)
     );
     assert_eq!(page["kvs"][0]["value"], "v2");
-    server
-        .get(&format!("/v1/kv?prefix=q/&after={next}"))
-        .refused(400, "invalid_request");
-    server
-        .get(&format!("/v1/kv?prefix=p/&order=desc&after={next}"))
-        .refused(400, "invalid_request");
-    server.get("/v1/kv?prefix=p/&after=rubbish").refused(400, "invalid_request");
+    server.get(&format!("/v1/kv?prefix=q/&after={next}")).invalid();
+    server.get(&format!("/v1/kv?prefix=p/&order=desc&after={next}")).invalid();
+    server.get("/v1/kv?prefix=p/&after=rubbish").invalid();
     let now = server.get("/a").revision();
     server.post("/v1/compact", &json!({"revision": now}));
     server.get(&format!("/v1/kv?prefix=p/&after={next}")).refused(410, "compacted");
@@ -80,7 +76,7 @@ fn lists_support_ranges_orders_and_projections() {
     let counted = server.get("/v1/kv?prefix=p/&count_only=true").json();
     assert_eq!((&counted["kvs"], &counted["count"]), (&json!([]), &json!(4)));
     for bad in ["prefix=p&start=p", "limit=0", "limit=10001", "order=up", "revision=0"] {
-        server.get(&format!("/v1/kv?{bad}")).refused(400, "invalid_request");
+        server.get(&format!("/v1/kv?{bad}")).invalid();
     }
 }
 
@@ -140,7 +136,7 @@ fn the_page_size_is_1000_by_default_and_at_most_10000() {
     assert_eq!(page(""), (1000, true));
     assert_eq!(page("&limit=1001"), (1001, true));
     assert_eq!(page("&limit=10000"), (10_000, true));
-    server.get("/v1/kv?limit=10001").refused(400, "invalid_request");
+    server.get("/v1/kv?limit=10001").invalid();
     server.delete("/v1/kv?start=zzz");
     let all = server.get("/v1/kv?keys_only=true&limit=10000").json();
     assert_eq!((all["kvs"].as_array().unwrap().len(), &all["more"]), (10_000, &json!(false)));
@@ -211,12 +207,12 @@ fn a_range_delete_requires_a_range_and_enforces_its_limit() {
     for key in ["a", "b", "c"] {
         server.put(&format!("/{key}"), "");
     }
-    server.delete("/v1/kv").refused(400, "invalid_request");
-    server.delete("/v1/kv?start=%00").refused(400, "invalid_request");
+    server.delete("/v1/kv").invalid();
+    server.delete("/v1/kv?start=%00").invalid();
     // An unset variable must not delete all keys. Check the message, because the limit would also cause a 400.
     for query in ["prefix=", "prefix", "start=", "start", "start=&end=b", "start=c&end="] {
         let bare = server.delete(&format!("/v1/kv?{query}"));
-        bare.refused(400, "invalid_request");
+        bare.invalid();
         let form = if query.ends_with("end=") { "omit it" } else { "`start=%00`" };
         assert!(bare.text().contains("is empty") && bare.text().contains(form), "{bare:?}");
     }
@@ -245,7 +241,7 @@ fn a_transaction_supports_prev_historical_reads_and_nesting() {
         ],
     });
     // The last operation deletes the key of the first.
-    server.post("/v1/txn", &txn).refused(400, "invalid_request");
+    server.post("/v1/txn", &txn).invalid();
     let mut txn = txn;
     txn["then"][4]["delete"]["prefix"] = json!("p/1");
     let response = server.post("/v1/txn", &txn).json();
@@ -290,10 +286,10 @@ fn a_transaction_compares_and_runs_one_branch_in_one_revision() {
         (&json!(false), &json!([]))
     );
     let put = json!({"put": {"key": "a", "value": ""}});
-    server.post("/v1/txn", &json!({"then": [put, put]})).refused(400, "invalid_request");
+    server.post("/v1/txn", &json!({"then": [put, put]})).invalid();
     server
         .post("/v1/txn", &json!({"then": vec![json!({"get": {"key": "a"}}); 129]}))
-        .refused(400, "invalid_request");
+        .invalid();
     server
         .post("/v1/txn", &json!({"then": [{"put": {"key": "l", "value": "", "lease": "99"}}]}))
         .refused(404, "lease_not_found");
@@ -377,10 +373,7 @@ fn a_transaction_compares_every_target_with_every_operator() {
     server.put("/other", "");
     server.put("/a", "m");
     server.put("/a", "n");
-    let id = server.post("/v1/leases", &json!({"ttl": 60})).json()["id"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let id = server.grant(60);
     server.put(&format!("/b?lease={id}"), "");
     let holds = |key: &str, target: &str, op: &str, value: Value| {
         let compare = json!({"key": key, "target": target, "op": op, "value": value});
@@ -406,7 +399,7 @@ fn a_transaction_compares_every_target_with_every_operator() {
     let compare = json!({"key": "a", "target": "version", "op": "=", "value": 2});
     let many = |count: usize| server.post("/v1/txn", &json!({"compare": vec![compare.clone(); count]}));
     assert_eq!(many(128).status, 200);
-    many(129).refused(400, "invalid_request");
+    many(129).invalid();
     let get = json!({"get": {"key": "a"}});
     assert_eq!(server.post("/v1/txn", &json!({"then": vec![get; 128]})).status, 200);
     assert_eq!(server.get("/a").revision(), 5);

@@ -100,8 +100,7 @@ fn the_audit_log_names_the_user_of_a_wrong_password() {
 #[cfg(target_os = "linux")]
 fn occasional_password_hashes_keep_the_priority_of_the_member() {
     let fixture = Fixture::start();
-    let login = json!({"user": "alice", "password": PASSWORD});
-    assert_eq!(fixture.server.post("/v1/auth/login", &login).status, 201);
+    assert_eq!(fixture.server.login("alice", PASSWORD).status, 201);
     let values = fixture.server.nice_values();
     assert_eq!(values.len(), 1, "{values:?}");
 }
@@ -148,12 +147,7 @@ fn rejected_requests_are_summarized_and_hide_no_other_events() {
             200
         );
     }
-    assert_eq!(
-        server
-            .post("/v1/auth/login", &json!({"user": "alice", "password": "wrong horse"}))
-            .status,
-        401
-    );
+    assert_eq!(server.login("alice", "wrong horse").status, 401);
     let lines = fixture.audit();
     let count = |field: &str, value: &str| lines.iter().filter(|line| line[field] == value).count();
     assert_eq!((count("route", "/debug/log"), count("claimed_user", "alice")), (100, 1));
@@ -174,10 +168,7 @@ fn rejected_requests_are_summarized_and_hide_no_other_events() {
 #[test]
 fn timeouts_of_forbidden_requests_are_summarized() {
     let mut fixture = Fixture::start();
-    let login = fixture
-        .server
-        .post("/v1/auth/login", &json!({"user": "alice", "password": PASSWORD}))
-        .json();
+    let login = fixture.server.login("alice", PASSWORD).json();
     let headers = [("Authorization", login["token"].as_str().unwrap()), ("Grpc-Timeout", "1n")];
     for _ in 0..400 {
         assert!(fixture.server.send("POST", "/v3/kv/compaction", &headers, b"{}").status >= 400);
@@ -188,10 +179,7 @@ fn timeouts_of_forbidden_requests_are_summarized() {
 #[test]
 fn rejections_within_one_watch_stream_are_summarized() {
     let mut fixture = Fixture::start();
-    let login = fixture
-        .server
-        .post("/v1/auth/login", &json!({"user": "alice", "password": PASSWORD}))
-        .json();
+    let login = fixture.server.login("alice", PASSWORD).json();
     let headers = [("Authorization", login["token"].as_str().unwrap())];
     let requests = r#"{"create_request":{"key":"YQ=="}}"#.repeat(300);
     let mut watch = fixture.server.begin("POST", "/v3/watch", &headers, requests.as_bytes());

@@ -7,10 +7,22 @@ use std::process::Command;
 use std::time::Duration;
 
 use metcd_harness::{ServerProcess, free_ports, metcd_path, until};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The read timeout of a connection.
 pub const TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The routes that describe one member.
+pub const STATUS_PATHS: [&str; 8] = [
+    "/",
+    "/livez",
+    "/readyz",
+    "/health",
+    "/status",
+    "/version",
+    "/metrics",
+    "/openapi.json",
+];
 
 /// Polls until the condition is true.
 #[track_caller]
@@ -62,6 +74,12 @@ impl Answer {
             (&problem["code"], &problem["status"], &problem["type"]),
             (&code.into(), &status.into(), &"about:blank".into())
         );
+    }
+
+    /// Asserts the problem `invalid_request`.
+    #[track_caller]
+    pub fn invalid(&self) {
+        self.refused(400, "invalid_request");
     }
 }
 
@@ -156,6 +174,16 @@ impl Server {
 
     pub fn post(&self, target: &str, body: &Value) -> Answer {
         self.send("POST", target, &[], body.to_string().as_bytes())
+    }
+
+    pub fn login(&self, user: &str, password: &str) -> Answer {
+        self.post("/v1/auth/login", &json!({"user": user, "password": password}))
+    }
+
+    /// Grants a lease and returns its ID.
+    pub fn grant(&self, ttl_seconds: u64) -> String {
+        let lease = self.post("/v1/leases", &json!({"ttl": ttl_seconds})).json();
+        lease["id"].as_str().unwrap().to_owned()
     }
 
     /// Sends a request on a new connection.

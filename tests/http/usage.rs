@@ -83,8 +83,8 @@ fn top_names_the_keys_and_addresses_of_grpc_calls_without_credentials() {
 fn invalid_usage_parameters_and_quotas_are_rejected() {
     let server = Server::start();
     for query in ["depth=33", "limit=0", "limit=10001", "delimiter="] {
-        server.get(&format!("/v1/usage?{query}")).refused(400, "invalid_request");
-        server.get(&format!("/v1/top?{query}")).refused(400, "invalid_request");
+        server.get(&format!("/v1/usage?{query}")).invalid();
+        server.get(&format!("/v1/top?{query}")).invalid();
     }
     // An unset variable must not limit all keys.
     for query in ["", "?prefix=", "?prefix=a&all=true"] {
@@ -93,11 +93,9 @@ fn invalid_usage_parameters_and_quotas_are_rejected() {
     }
     assert_eq!(server.put("/v1/quotas?all=true", r#"{"max_bytes":1}"#).status, 204);
     assert_eq!(server.get("/v1/quotas").json()["quotas"][0]["prefix"], "");
-    server.delete("/v1/quotas?prefix=").refused(400, "invalid_request");
+    server.delete("/v1/quotas?prefix=").invalid();
     assert_eq!(server.delete("/v1/quotas?all=true").status, 204);
-    server
-        .put("/v1/quotas?prefix=a", r#"{"max_bytes":0}"#)
-        .refused(400, "invalid_request");
+    server.put("/v1/quotas?prefix=a", r#"{"max_bytes":0}"#).invalid();
     let long = format!("/v1/quotas?prefix={}", "k".repeat(4097));
     server.put(&long, r#"{"max_bytes":1}"#).refused(400, "key_too_large");
     server.put("/a::b::c", "");

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use metcd_harness::{Cluster, Done, SOON, ServerProcess, Setup, eventually, metcd_path, nowhere, program, succeeds};
+use metcd_harness::{Cluster, Done, SOON, ServerProcess, Setup, assert_contains, eventually, metcd_path, nowhere, program, succeeds};
 use serde_json::{Value, json};
 
 /// The releases, oldest first.
@@ -147,11 +147,7 @@ async fn opens(release: &str, wal: &'static str, store: &'static str, end: &str)
     );
 
     // The upgraded member accepts writes and restarts.
-    eventually("the feature level of this build", SOON, async || {
-        let status = cluster.status(1).await;
-        (status["feature_level"].as_u64()? == status["own_feature_level"].as_u64()?).then_some(())
-    })
-    .await;
+    cluster.reaches_own_level(1).await;
     assert!(cluster.put(1, "new", "1").await.unwrap().is_success());
     restart(&mut cluster).await;
     assert_eq!(content(&cluster).await.len(), expected.len() + 1);
@@ -272,7 +268,7 @@ async fn start_rejected_for_a_newer_format_changes_no_file() {
         cluster.node(1).start();
         assert!(!cluster.node(1).ended(SOON).await.success());
         let log = cluster.node(1).log_text();
-        assert!(log.contains(marker) && log.contains("format 99") && log.contains("newer"), "{log}");
+        assert_contains(&log, &[marker, "format 99", "newer"]);
         let after = look();
         assert!(before.keys().eq(after.keys()), "{marker}: {:?}", after.keys());
         assert!(before == after, "{marker}: a file was written");
@@ -371,10 +367,7 @@ fn two_histories_that_a_release_has_chained_are_not_mixed() {
     };
     assert!(restore("4").status.success());
     let error = String::from_utf8(restore("12").stderr).unwrap();
-    assert!(
-        error.contains("revision 12 cannot be restored") && error.contains("--revision 6"),
-        "{error}"
-    );
+    assert_contains(&error, &["revision 12 cannot be restored", "--revision 6"]);
 }
 
 #[tokio::test]
@@ -384,7 +377,7 @@ async fn a_witness_is_opened_and_sends_the_writes_that_a_member_lacks() {
         for node in &cluster.nodes {
             extract(release, &format!("witness-{}", node.id), &node.data_dir);
         }
-        cluster.node(3).add_args(&["--set", "node.witness=true"]);
+        cluster.node(3).set("node.witness=true");
         cluster.node(3).start();
         cluster.start_member(2).await;
         let kept_hash: Value = serde_json::from_slice(&std::fs::read(fixture(release, "witness.json")).unwrap()).unwrap();
@@ -395,11 +388,7 @@ async fn a_witness_is_opened_and_sends_the_writes_that_a_member_lacks() {
         cluster.node(1).start();
         cluster.all_ready().await;
         for id in cluster.ids() {
-            eventually("the feature level of this build", SOON, async || {
-                let status = cluster.status(id).await;
-                (status["feature_level"].as_u64()? == status["own_feature_level"].as_u64()?).then_some(())
-            })
-            .await;
+            cluster.reaches_own_level(id).await;
         }
         assert!(cluster.put(1, "new", "1").await.unwrap().is_success());
         cluster.same_content(&[1, 2]).await;

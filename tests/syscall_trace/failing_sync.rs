@@ -22,6 +22,14 @@ struct Fault<'a> {
 }
 
 impl Fault<'_> {
+    fn of_fdatasync(names: &[&str], from: u32) -> Self {
+        Fault {
+            calls: "fdatasync",
+            files: files(names),
+            from,
+        }
+    }
+
     fn options(&self, data: &Path) -> Vec<String> {
         let mut options = vec!["-e".to_owned(), format!("trace={}", SYNCS.join(","))];
         for file in &self.files {
@@ -153,32 +161,20 @@ fn check_failed_background_sync(engine: &str, fault: &Fault<'_>, value: &str, na
 
 #[test]
 fn rule_5_failed_sync_of_the_durability_record_is_fatal() {
-    let fault = Fault {
-        calls: "fdatasync",
-        files: files(&["wal/fence"]),
-        // The startup syncs the record for the first terms.
-        from: 5,
-    };
+    // The startup syncs the record for the first terms.
+    let fault = Fault::of_fdatasync(&["wal/fence"], 5);
     check_failed_background_sync("raft-engine", &fault, "v", "the durability record cannot be written");
 }
 
 #[test]
 fn rule_5_failed_sync_of_a_sled_checkpoint_is_fatal() {
-    let fault = Fault {
-        calls: "fdatasync",
-        files: files(&["wal/sled/db"]),
-        from: 3,
-    };
+    let fault = Fault::of_fdatasync(&["wal/sled/db"], 3);
     check_failed_background_sync("sled", &fault, &noise(60_000), "cannot write entries to sled");
 }
 
 #[test]
 fn rule_5_failed_sync_of_a_segment_is_fatal() {
-    let fault = Fault {
-        calls: "fdatasync",
-        files: files(&["wal/segments/0000000000000001"]),
-        from: 1,
-    };
+    let fault = Fault::of_fdatasync(&["wal/segments/0000000000000001"], 1);
     check_failed_background_sync("sled", &fault, &noise(60_000), "cannot write entries to sled");
 }
 
@@ -210,11 +206,7 @@ fn check_failed_shutdown_sync(place: &Place, serve: &[&str], traced: &mut Traced
 fn rule_5_shutdown_reports_a_failed_sync_of_the_durability_record() {
     const FROM: u32 = 5;
     let place = Place::new();
-    let fault = Fault {
-        calls: "fdatasync",
-        files: files(&["wal/fence"]),
-        from: FROM,
-    };
+    let fault = Fault::of_fdatasync(&["wal/fence"], FROM);
     let serve = ["--wal", "raft-engine"];
     let mut traced = place.start(&serve, &fault.options(&place.data()));
     // The first sync is on the starting thread, which strace counts separately.
@@ -236,12 +228,8 @@ fn rule_5_shutdown_reports_a_failed_sync_of_the_durability_record() {
 #[test]
 fn rule_5_shutdown_reports_a_failed_sync_of_the_sled_file() {
     let place = Place::new();
-    let fault = Fault {
-        calls: "fdatasync",
-        files: files(&["wal/sled/db"]),
-        // Counts the checkpointer's syncs. The sync at startup runs on another thread.
-        from: 3,
-    };
+    // Counts the checkpointer's syncs. The sync at startup runs on another thread.
+    let fault = Fault::of_fdatasync(&["wal/sled/db"], 3);
     let serve = ["--wal", "sled"];
     let mut traced = place.start(&serve, &fault.options(&place.data()));
     // Each value fills one block and is small enough to be stored in sled.
@@ -295,11 +283,7 @@ fn rule_5_failed_sync_of_the_rocksdb_store_is_fatal() {
 fn rule_5_failed_sync_of_the_sled_store_is_an_unclean_shutdown() {
     let serve = ["--store", "sled"];
     let place = after_the_first_start(&serve);
-    let fault = Fault {
-        calls: "fdatasync",
-        files: files(&["store/sled-2/db"]),
-        from: 1,
-    };
+    let fault = Fault::of_fdatasync(&["store/sled-2/db"], 1);
     let mut traced = place.start(&serve, &fault.options(&place.data()));
     let mut puts = 0;
     let acknowledged = put_until(&traced, "v", || {

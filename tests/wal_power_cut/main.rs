@@ -44,6 +44,7 @@ mod store;
 mod workload;
 
 use metcd_core::testing::random::Random;
+use metcd_harness::poll;
 
 use disk::{Disk, EXT4, Mounted};
 
@@ -203,14 +204,7 @@ impl Appender {
 
     /// Waits for the process to exit. Returns `false` on timeout.
     fn ends_within(&mut self, timeout: Duration) -> bool {
-        let deadline = Instant::now() + timeout;
-        while Instant::now() < deadline {
-            if self.child.try_wait().unwrap().is_some() {
-                return true;
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        false
+        poll(timeout, || self.child.try_wait().unwrap()).is_some()
     }
 }
 

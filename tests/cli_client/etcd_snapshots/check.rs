@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use metcd_harness::assert_contains;
 use metcd_storage::snapshot::etcd::bbolt::{Database, PAGE_BYTES, Writer};
 use serde_json::json;
 
@@ -53,16 +54,17 @@ fn check_reports_all_problems_of_a_running_etcd_and_changes_nothing() {
         ],
     );
     assert_eq!((done.code, done.stderr.as_str()), (0, ""), "{}", done.text());
-    for expected in [
-        "(default)",
-        "(never started, learner)",
-        "30 versions of keys, 2.9 MiB",
-        "\ndisk ",
-        "\npause ",
-        "\nok: ",
-    ] {
-        assert!(done.text().contains(expected), "{expected}: {}", done.text());
-    }
+    assert_contains(
+        &done.text(),
+        &[
+            "(default)",
+            "(never started, learner)",
+            "30 versions of keys, 2.9 MiB",
+            "\ndisk ",
+            "\npause ",
+            "\nok: ",
+        ],
+    );
     assert_eq!(entries(&data_dir), ["member"]);
 
     for (flags, code, expected) in [
@@ -258,10 +260,9 @@ fn the_advised_deletion_and_compaction_make_the_data_convertible() {
 
     let long = "k".repeat(5000);
     ok(&etcd.url, &format!("put {long} 1"));
-    assert!(
-        report()
-            .text()
-            .contains("delete the key in etcd, write another key, compact the history")
+    assert_contains(
+        &report().text(),
+        &["delete the key in etcd, write another key, compact the history"],
     );
     for line in [&format!("del {long}"), "put another 1", "compact 7 --physical"] {
         ok(&etcd.url, line);

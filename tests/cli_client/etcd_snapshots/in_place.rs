@@ -8,7 +8,7 @@ use std::process::Command;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, metcd_path, not_tested, program, signal, wait_for};
+use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, assert_contains, metcd_path, not_tested, program, signal, wait_for};
 use serde_json::{Value, json};
 
 use super::etcd::{has_etcd, is_installed, minor_release, offline, ok};
@@ -715,7 +715,7 @@ fn a_reverted_database_fits_the_quota_or_causes_a_warning() {
     a.flags.push("--quota-backend-bytes=900000".to_owned());
     a.start(Metcd).reports("the conversion is complete");
     let done = a.try_revert(&[]);
-    assert!(done.code == 0 && done.stderr.contains("quota of 900000 bytes"), "{}", done.stderr);
+    done.reports(0, &["quota of 900000 bytes"]);
 }
 
 /// Returns when b has voted for a, and has failed to store the converted data. c is stopped.
@@ -963,7 +963,7 @@ fn emptied_and_removed_members_follow_advice_with_the_flags_of_etcd() {
     let rejoin = |a: &mut Member, c: &mut Member| {
         let log = c.log();
         let advice = log.lines().last().unwrap();
-        assert!(advice.contains("`etcdctl member add`") && advice.contains("--initial-cluster-state=existing"));
+        assert_contains(advice, &["`etcdctl member add`", "--initial-cluster-state=existing"]);
         assert!(!log.contains("--join"), "{log}");
         std::fs::remove_dir_all(&c.dir).unwrap();
         a.call("cluster/member/add", json!({"peerURLs": [c.peer_url]}));

@@ -9,29 +9,11 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::etcd::{Etcd, has_etcd, minor_release, ok};
-use super::{add_users, login, path, post, restore, start};
+use super::{add_users, fingerprint, login, path, post, restore, start};
 use crate::support::{metcd, run};
 
 /// etcd saves its database only for a deletion, a compaction or, depending on its release, a change of users.
 const RARELY_SAVED: [&str; 2] = ["--backend-batch-interval=1h", "--backend-batch-limit=1000000"];
-
-/// Returns the fingerprint of a restore, which covers the history, the leases, the users and the roles.
-fn fingerprint(source: &str) -> String {
-    let dir = tempfile::tempdir().unwrap();
-    let members = ["--id=1", "--member=1=http://a:1", "--member=2=http://b:1", "--data-dir"];
-    let done = run(
-        metcd()
-            .args(["snapshot", "restore", source])
-            .args(members)
-            .arg(dir.path().join("data")),
-        b"",
-    );
-    let text = done.text();
-    text.split_once("fingerprint")
-        .unwrap_or_else(|| panic!("{}", done.stderr))
-        .1
-        .to_owned()
-}
 
 fn status(source: &str) -> Value {
     let done = run(metcd().args(["snapshot", "status", source, "-o", "json"]), b"");
@@ -76,7 +58,7 @@ fn restore_of_a_killed_etcd_has_all_acknowledged_writes() {
     // The log is elsewhere, as with --wal-dir.
     std::fs::rename(format!("{old}/member/wal"), &moved).unwrap();
     let done = restore(&old, &path(dir.path(), "other"), b"");
-    assert!(done.code == 1 && done.stderr.contains("--wal-dir"), "{}", done.stderr);
+    done.reports(1, &["--wal-dir"]);
     std::os::unix::fs::symlink(&moved, format!("{old}/member/wal")).unwrap();
     assert_eq!(status(&old)["keys"], 3);
 }
@@ -326,5 +308,5 @@ fn replay_does_not_guess_the_permission_for_a_reversed_range() {
     etcd.stop();
     std::fs::copy(early, format!("{data_dir}/member/snap/db")).unwrap();
     let done = restore(&data_dir, &new, b"");
-    assert!(done.code == 1 && done.stderr.contains("only some releases"), "{}", done.stderr);
+    done.reports(1, &["only some releases"]);
 }

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Stdio};
 
-use metcd_harness::{output_of, request, signal};
+use metcd_harness::{assert_contains, output_of, request, signal};
 
 use super::{Fault, TXN, enable_auth, port_of, prepare, proxy, revision_of, values};
 use crate::import::imports;
@@ -126,7 +126,7 @@ fn the_last_transaction_of_a_file_can_fill_the_store() {
     assert!(piped.stderr.contains("200 keys were imported"), "{}", piped.stderr);
 
     let done = import_file(server.command(), &ENV, &settings(&"v".repeat(5100)));
-    assert!(done.code == 0 && done.stderr.contains("rejects puts"), "{}", done.stderr);
+    done.reports(0, &["rejects puts"]);
 }
 
 #[test]
@@ -140,19 +140,12 @@ fn an_import_that_fits_after_a_compaction_gets_only_a_warning() {
         // The space becomes free after the first pass of the check.
         let url = proxy(&server, Fault::writes(&server, TXN, &["DELETE /v1/kv?prefix=app/"], true));
         let done = import_file(server.command(), &[ENV[0], ENV[1], "--endpoints", &url], &content);
-        assert!(
-            done.code == 0 && done.stderr.contains("warning: without a compaction"),
-            "{}",
-            done.stderr
-        );
+        done.reports(0, &["warning: without a compaction"]);
 
         // Only one version of a repeated key must fit.
         let repeated = format!("{{\"key\":\"app/a\",\"value\":\"{}\"}}\n", "v".repeat(100_000)).repeat(20);
         let error = import_file(server.command(), &[], &repeated).stderr;
-        assert!(
-            error.contains("warning: without a compaction") && error.contains("to undo"),
-            "{error}"
-        );
+        assert_contains(&error, &["warning: without a compaction", "to undo"]);
     }
 }
 

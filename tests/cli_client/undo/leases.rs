@@ -1,5 +1,7 @@
 //! Neither an import nor the restore of a key makes a copy of an expiring key permanent.
 
+use metcd_harness::assert_contains;
+
 use super::{enable_auth, prepare, revision_of};
 use crate::import::imports;
 use crate::support::{Server, advised_commands, as_printed, run, succeeds};
@@ -102,7 +104,7 @@ fn a_key_that_had_a_lease_is_restored_only_by_the_advised_commands() {
             succeeds(as_printed(command, dir.path()).env("METCD_ENDPOINTS", &server.url));
         }
         let restored = server.ok(&["get", "-ojson", "--", key]);
-        assert!(restored.contains("10.0.0.1") && restored.contains("\"lease\""), "{restored}");
+        assert_contains(&restored, &["10.0.0.1", "\"lease\""]);
     }
 }
 
@@ -112,7 +114,7 @@ fn a_key_with_a_live_lease_is_restored_only_on_request() {
     prepare(&server, &["put a old", "put a new --ttl=1h"]);
     let live = server.json(&["get", "a"]);
     let done = server.metcd(&["restore", "a", "--revision=2"]);
-    assert!(done.code == 1 && done.stderr.contains("--include-leased"), "{}", done.stderr);
+    done.reports(1, &["--include-leased"]);
     assert_eq!(server.json(&["get", "a"]), live);
     server.ok(&["restore", "a", "--revision=2", "--include-leased"]);
     assert_eq!(server.ok(&["get", "a"]), "old");

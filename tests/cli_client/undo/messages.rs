@@ -49,11 +49,7 @@ fn dry_runs_distinguish_create_overwrite_and_delete() {
     );
     let export = server.ok(&["export", "app/"]);
     let truncated = server.metcd_with(&["import", "--dry-run"], export.lines().next().unwrap().as_bytes());
-    assert!(
-        truncated.code == 1 && truncated.stderr.contains("1 keys would be imported"),
-        "{}",
-        truncated.stderr
-    );
+    truncated.reports(1, &["1 keys would be imported"]);
     server.fails(2, &["import", "--dry-run", "--from-etcd", &server.url]);
     assert_eq!(revision_of(&server), before);
 }
@@ -198,11 +194,7 @@ fn a_time_can_have_each_unambiguous_form() {
     }
     assert_result(&restore(&["restore", "--at=1ms"], &server.url, &[]), 0, &[], "use --revision 2");
     // Each member would restore another moment.
-    assert!(
-        server
-            .fails(2, &["backup", "restore", "missing", "--at=10m"])
-            .contains("same moment")
-    );
+    server.fails_with(2, &["backup", "restore", "missing", "--at=10m"], "same moment");
 }
 
 #[test]
@@ -237,7 +229,7 @@ fn a_log_that_ends_at_its_limit_says_so() {
     }
     for keys in ["app/a", "--prefix=app/"] {
         let cut = server.metcd(&["log", keys, "--limit=2"]);
-        assert!(cut.code == 0 && cut.stderr.contains("raise --limit"), "{}", cut.stderr);
+        cut.reports(0, &["raise --limit"]);
         assert_eq!(cut.text().lines().count(), 2);
         assert_eq!(server.metcd(&["log", keys, "--limit=4"]).stderr, "");
     }

@@ -1,6 +1,6 @@
 //! Restores that meet a limit of space. Each test follows the printed advice.
 
-use metcd_harness::request;
+use metcd_harness::{assert_contains, request};
 
 use super::{Fault, Source, TXN, assert_result, command, enable_auth, port_of, prepare, proxy, restore, result_of, revision_of, values};
 use crate::import::imports;
@@ -77,7 +77,7 @@ fn the_advised_quotas_suffice_for_the_restore_and_for_other_writers() {
     let error = rejected(&server, &["restore", &good.flag]);
     assert!(!error.contains("Alternatively"), "a compaction would not suffice: {error}");
     assert!(advised_commands(&error)[0].contains(" quota set "), "{error}");
-    assert!(error.contains("history.retain") && error.contains("snapshot save"), "{error}");
+    assert_contains(&error, &["history.retain", "snapshot save"]);
     follow(&error, &[]);
     assert_result(&restore(&["restore", &good.flag], &server.url, &[]), 0, &[("written", 150)], "");
     assert!(values(&server) == good.values);
@@ -211,18 +211,10 @@ fn a_single_value_can_fill_the_store_and_a_repetition_keeps_its_moment() {
     assert_eq!(server.metcd_with(&["put", "a", "-"], &vec![b'v'; 600_000]).code, 0);
     server.ok(&["del", "a"]);
     let done = server.metcd(&["restore", "a", "--revision=2"]);
-    assert!(
-        done.code == 0 && done.stderr.contains("max_store_bytes rejects puts"),
-        "{}",
-        done.stderr
-    );
+    done.reports(0, &["max_store_bytes rejects puts"]);
     assert_eq!(server.ok(&["get", "a"]).len(), 600_000);
     let done = server.metcd(&["restore", "a", "--at=0s"]);
-    assert!(
-        done.code == 1 && done.stderr.contains("again with --revision 4 instead of --at"),
-        "{}",
-        done.stderr
-    );
+    done.reports(1, &["again with --revision 4 instead of --at"]);
 }
 
 #[test]

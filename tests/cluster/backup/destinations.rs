@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually, soon};
+use metcd_harness::{Cluster, SOON, Setup, assert_contains, copy_dir, eventually, in_time, soon};
 use serde_json::{Value, json};
 
 use super::bucket::Content;
@@ -239,7 +239,7 @@ async fn objects_of_two_histories_form_no_chain() {
     assert!(error.contains("the end of the backup cannot be restored"), "{error}");
     store.replace(&lost, Some(&lost_content)).await;
     let error = store.restore(&["--revision", "4"]).await.unwrap_err();
-    assert!(error.contains("another history") && error.contains("--revision 3"), "{error}");
+    assert_contains(&error, &["another history", "--revision 3"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -258,10 +258,10 @@ async fn a_comparison_without_history_and_a_time_without_timestamps_are_errors()
     put(&cluster, "k", "bad").await;
     assert_eq!(cluster.post(1, "/v1/compact", json!({"revision": 3})).await.0, 200);
     let error = store.backup("verify", &["--endpoints", &cluster.url(1)]).await.unwrap_err();
-    assert!(error.contains("compacted") && error.contains("--offline"), "{error}");
+    assert_contains(&error, &["compacted", "--offline"]);
     cluster.stop(1).await;
     let error = store.restore(&["--at", &moment]).await.unwrap_err();
-    assert!(error.contains("feature level 1") && error.contains("--revision 1"), "{error}");
+    assert_contains(&error, &["feature level 1", "--revision 1"]);
     assert_eq!(store.restore(&["--at", &now()]).await.unwrap().0, 3);
 }
 
@@ -314,7 +314,7 @@ async fn a_listing_continues_while_it_makes_progress() {
         let copy = store.frozen().await;
         copy.bucket().empty_pages.insert(directory, (pages, Duration::from_secs(seconds)));
         copy.bucket().repeats_pages = repeats_pages;
-        tokio::time::timeout(SOON, copy.restore(&[])).await.unwrap()
+        in_time("the restore", copy.restore(&[])).await
     };
     // `owner/` is the first listing of a restore.
     let (many, slow, silent, silent_later, endless) = tokio::join!(

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use metcd_harness::load::Writers;
-use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually, noise, soon};
+use metcd_harness::{Cluster, SOON, Setup, assert_contains, copy_dir, eventually, noise, soon};
 use reqwest::Method;
 use serde_json::json;
 
@@ -170,7 +170,7 @@ async fn corrupted_objects(store: Store) {
     ] {
         store.replace(name, content).await;
         let error = store.restore(&[]).await.unwrap_err();
-        assert!(error.contains(named) && error.contains("--revision 3"), "{error}");
+        assert_contains(&error, &[named, "--revision 3"]);
     }
     assert_eq!(store.restore(&["--revision", "3"]).await, Ok((3, hashes[3].clone())));
 

@@ -1,7 +1,7 @@
 //! The commands that read a backup, and the status of a healthy backup.
 
 use metcd_harness::load::Writers;
-use metcd_harness::{Cluster, SOON, Setup, eventually, nowhere, soon};
+use metcd_harness::{Cluster, SOON, Setup, assert_contains, eventually, nowhere, soon};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -66,12 +66,9 @@ async fn a_moment_is_restored_into_a_new_cluster_of_three() {
             &node.peer_url,
         ];
         args.extend(members.iter().map(String::as_str));
-        assert!(
-            store
-                .backup("restore", &args)
-                .await
-                .unwrap_err()
-                .contains("already contains the data of a member")
+        assert_contains(
+            &store.backup("restore", &args).await.unwrap_err(),
+            &["already contains the data of a member"],
         );
         std::fs::remove_dir_all(&dir).unwrap();
         let restored = store.backup("restore", &args).await.unwrap();
@@ -193,7 +190,7 @@ async fn one_prefix_is_restored_with_ordinary_transactions() {
     }
     let good = live_hash(&cluster, None).await.0.to_string();
     for path in ["/v1/kv?prefix=app/n/0", "/app/lock", "/app/%FF"] {
-        assert!(cluster.call(Method::DELETE, 1, path, None).await.0 < 300);
+        assert!(cluster.delete(1, path).await.0 < 300);
     }
     for key in ["app/changed", "app/new", "other"] {
         put(&cluster, key, "new").await;

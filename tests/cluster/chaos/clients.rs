@@ -144,11 +144,7 @@ impl Client {
         let requested = self.book.asked();
         let make = |client: &mut Client| {
             let request = client.request(Method::PUT, &format!("/{key}")).body(text_of(value));
-            let request = if is_retried {
-                request.header("idempotency-key", format!("put-{value}"))
-            } else {
-                request
-            };
+            let request = keyed_if(is_retried, request, format!("put-{value}"));
             conditional(request, expect, revision)
         };
         let response = self.write(make, is_retried).await;
@@ -164,11 +160,7 @@ impl Client {
         let is_retried = self.seed.below(10) < 4;
         let make = |client: &mut Client| {
             let request = client.request(Method::DELETE, &format!("/{key}"));
-            let request = if is_retried {
-                request.header("idempotency-key", format!("delete-{number}"))
-            } else {
-                request
-            };
+            let request = keyed_if(is_retried, request, format!("delete-{number}"));
             // A delete of a missing key returns 404 without a condition.
             let expect = if expect == Expect::Present { Expect::Anything } else { expect };
             conditional(request, expect, revision)
@@ -253,6 +245,15 @@ impl Client {
 
 fn put(key: &str, text: &str) -> Value {
     json!({ "put": { "key": key, "value": text } })
+}
+
+/// Adds the idempotency key to a request that will be retried.
+fn keyed_if(is_retried: bool, request: RequestBuilder, key: String) -> RequestBuilder {
+    if is_retried {
+        request.header("idempotency-key", key)
+    } else {
+        request
+    }
 }
 
 fn conditional(request: RequestBuilder, expect: Expect, revision: Option<u64>) -> RequestBuilder {

@@ -210,8 +210,7 @@ impl Faults {
         match (fault, &self.disk) {
             (Fault::Killed | Fault::Moved, _) => cluster.node(id).kill(),
             (Fault::Starting, _) => {
-                cluster.node(id).kill();
-                cluster.node(id).start();
+                cluster.node(id).restart();
             }
             (Fault::Paused, _) => cluster.node(id).pause(),
             (Fault::Isolated | Fault::CutTo(_), _) => {}
@@ -354,8 +353,7 @@ impl Faults {
                     cluster.give_new_address(id);
                 }
                 self.was_full &= id != 1;
-                cluster.node(id).kill();
-                cluster.node(id).start();
+                cluster.node(id).restart();
             }
             Fault::Paused => cluster.node(id).resume(),
             Fault::Isolated | Fault::CutTo(_) => self.cut_links(cluster),

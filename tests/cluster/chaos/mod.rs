@@ -178,7 +178,7 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
         "scripts/chaos --seconds {seconds} --seed {number} --nodes {initial_members} --store {}{secure}",
         setup.store
     );
-    let setup = setup.proxied().set("raft.snapshot_entries=500").set("raft.keep_entries=100");
+    let setup = setup.proxied().snapshots(500, 100);
     let (backups, setup) = match std::env::var("METCD_CHAOS_BACKUP").ok().filter(|kind| !kind.is_empty()) {
         Some(kind) => {
             let (backups, setup) = backups::Backups::start(&kind, setup, number).await;

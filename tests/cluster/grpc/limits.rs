@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metcd_harness::eventually;
+use metcd_harness::{eventually, soon};
 use reqwest::Method;
 use serde_json::json;
 
@@ -163,11 +163,8 @@ async fn rule_31_an_open_stream_creates_no_watch_while_an_authentication_change_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn alarm_list_has_the_alarms_of_each_member_that_responds() {
     let mut cluster = Cluster::prepare(Setup::default()).await;
-    cluster.node(2).add_args(&["--set", "limits.max_store_bytes=1000"]);
-    for id in cluster.ids() {
-        cluster.node(id).start();
-    }
-    cluster.all_ready().await;
+    cluster.node(2).set("limits.max_store_bytes=1000");
+    cluster.start_all().await;
     assert_eq!(cluster.put(1, "a", &"v".repeat(2000)).await.unwrap(), 201);
     cluster.node(3).pause();
     eventually("member 1 to report the alarm of member 2", metcd_harness::SOON, async || {
@@ -188,10 +185,7 @@ async fn alarm_list_has_the_alarms_of_each_member_that_responds() {
             response.messages[0].ends_with(b"\x12\x04\x08\x02\x10\x01")
         };
         assert_eq!(has_alarm(true), id == 2);
-        eventually("the next list to be complete", metcd_harness::SOON, async || {
-            has_alarm(false).then_some(())
-        })
-        .await;
+        soon("the next list to be complete", async || has_alarm(false)).await;
     }
 }
 

@@ -76,9 +76,7 @@ async fn largest_write_replicates_to_members_with_default_limits() {
     cluster
         .node(1)
         .add_args(&["--set", "etcd.max_request_bytes=32MiB", "--set", "limits.max_value_bytes=32MiB"]);
-    for id in 1..=3 {
-        cluster.node(id).start();
-    }
+    cluster.start_each(1..=3);
     cluster.all_ready().await;
     cluster.have_lead(1, 2).await;
     let largest = (32 << 20) - 8;

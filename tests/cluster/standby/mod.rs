@@ -4,7 +4,7 @@ mod goals;
 
 use std::time::{Duration, Instant};
 
-use metcd_harness::load::{Record, Writers, check, value_of};
+use metcd_harness::load::{Record, Writers, check_each, value_of};
 use metcd_harness::{Cluster, SOON, Setup, eventually, soon};
 use reqwest::Method;
 use serde_json::json;
@@ -71,9 +71,7 @@ async fn planned_move(cluster: &mut Cluster) -> Record {
     }
     writers.progress(8).await;
     let record = writers.stop().await;
-    for id in LEARNERS {
-        check(cluster, id, "move/", &record).await;
-    }
+    check_each(cluster, &LEARNERS, "move/", &record).await;
     record
 }
 
@@ -171,8 +169,7 @@ async fn age_covers_each_missing_write_and_the_first_site_does_not_wait() {
     tokio::join!(assert_stale(&cluster, 4, "1", written), assert_stale(&cluster, 5, "1", written));
 
     // After a restart, the member cannot know the age.
-    cluster.node(5).kill();
-    cluster.node(5).start();
+    cluster.node(5).restart();
     let age = eventually("a local read", SOON, async || {
         let is_serving = cluster.get(5, "k?consistency=serializable").await.0 != 0;
         let (value, age) = if is_serving {
@@ -195,7 +192,7 @@ async fn age_covers_each_missing_write_and_the_first_site_does_not_wait() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn planned_move_from_a_site_with_a_witness_loses_no_write() {
     let mut cluster = Cluster::prepare(Setup::routine(3).proxied()).await;
-    cluster.node(3).add_args(&["--set", "node.witness=true"]);
+    cluster.node(3).set("node.witness=true");
     cluster.start_all().await;
     add_learners(&mut cluster).await;
     assert!(cluster.status(3).await["data_age_seconds"].is_null());

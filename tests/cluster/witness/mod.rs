@@ -69,8 +69,7 @@ async fn writes_that_exist_only_on_the_witness_reach_the_returning_member() {
     cluster.node(1).kill();
     let record = writers.stop().await;
     // The entries must be on the disk of the witness.
-    cluster.node(WITNESS).kill();
-    cluster.node(WITNESS).start();
+    cluster.node(WITNESS).restart();
     cluster.start_member(2).await;
     check(&cluster, 2, "w", &record).await;
     assert!(cluster.put(2, "after", "x").await.unwrap().is_success());
@@ -137,8 +136,8 @@ async fn joining_witness_gets_no_keys_and_serves_no_data() {
     assert_eq!([0, 1, 2].map(has_url), [true, true, false], "{listed}");
     let transfer = cluster.post(1, "/leader", json!({"id": WITNESS})).await;
     assert_error(&transfer, 409, "witness");
-    assert_eq!(cluster.call(Method::DELETE, 1, "/members/2", None).await.0 / 100, 2);
-    assert_error(&cluster.call(Method::DELETE, 1, "/members/1", None).await, 409, "stores data");
+    assert_eq!(cluster.delete(1, "/members/2").await.0 / 100, 2);
+    assert_error(&cluster.delete(1, "/members/1").await, 409, "stores data");
 
     let node = cluster.node(WITNESS);
     node.kill();
@@ -166,7 +165,7 @@ async fn witness_without_data_members_does_not_start() {
 #[tokio::test]
 async fn witness_does_not_join_below_feature_level_3() {
     let mut cluster = Cluster::prepare(Setup::of(2)).await;
-    cluster.node(2).add_args(&["--set", "cluster.feature_level=2"]);
+    cluster.node(2).set("cluster.feature_level=2");
     cluster.start_all().await;
     let node = cluster.joiner(Some(WITNESS));
     node.add_args(&AS_WITNESS);

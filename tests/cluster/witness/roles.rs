@@ -1,7 +1,6 @@
 //! Membership changes, commands and the disk check respect the role of a witness.
 
 use metcd_harness::{Cluster, SOON, Setup, SmallDisk, metcd_path, program, soon, succeeds};
-use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{AS_WITNESS, WITNESS, assert_error, command, start_pair};
@@ -67,11 +66,11 @@ async fn witnesses_never_become_a_majority() {
     node.add_args(&AS_WITNESS);
     node.start();
     voters_are(&cluster, 1, &[1, 2, 3, 4]).await;
-    let removal = cluster.call(Method::DELETE, 1, "/members/2?force=true", None).await;
+    let removal = cluster.delete(1, "/members/2?force=true").await;
     assert_error(&removal, 409, "2 of 3 voters would be witnesses");
     for id in [WITNESS, 2] {
         soon("a removal", async || {
-            let status = cluster.call(Method::DELETE, 1, &format!("/members/{id}"), None).await.0;
+            let status = cluster.delete(1, &format!("/members/{id}")).await.0;
             status / 100 == 2 || status == 404
         })
         .await;

@@ -21,7 +21,7 @@ impl Guarded {
 
     /// Logs in through the HTTP API and through the etcd API.
     fn logins(&self, user: &str, secret: &str) -> [String; 2] {
-        let http = self.server.post("/v1/auth/login", &json!({"user": user, "password": secret}));
+        let http = self.server.login(user, secret);
         let etcd = self
             .server
             .post("/v3/auth/authenticate", &json!({"name": user, "password": secret}));

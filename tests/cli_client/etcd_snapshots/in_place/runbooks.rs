@@ -1,5 +1,7 @@
 //! Procedures for etcd that save, move, replace and delete `member`.
 
+use metcd_harness::assert_contains;
+
 use super::*;
 use crate::support::succeeds;
 
@@ -93,10 +95,9 @@ fn member_and_its_log_can_be_links_during_a_conversion_and_a_revert() {
     assert_eq!(a.revert(&[]).start(Etcd).keys(), "first second");
     a.shell("test -L member; test -L member/wal; ls member/snap/monday.db");
     let kept = a.own("member.before-metcd-1");
-    assert!(
-        succeeds(metcd().args(["snapshot", "status", "-o", "json"]).arg(kept))
-            .text()
-            .contains("\"keys\":1")
+    assert_contains(
+        &succeeds(metcd().args(["snapshot", "status", "-o", "json"]).arg(kept)).text(),
+        &["\"keys\":1"],
     );
 }
 

@@ -49,7 +49,10 @@ impl Monitored {
 
     fn note(&self, error: &StoreError) {
         if error.is_fault_of_disk() && !self.has_failed.swap(true, Ordering::Relaxed) {
-            tracing::error!(%error, "this member cannot read its store: check its disk, and the status of the cluster");
+            tracing::error!(
+                %error,
+                "this member cannot read its store: check its disk, and see `metcd status` or `etcdctl endpoint status --cluster`"
+            );
         }
     }
 }

@@ -10,7 +10,7 @@
 //! A member *has the data* if it does not lag, and has all entries from before the request and all entries that a witness has skipped.
 
 use super::LeaderError;
-use super::request::conflict;
+use super::request::{conflict, member_remove};
 use crate::state::command::MembershipChange;
 use crate::state::outcome::ConflictCode;
 
@@ -19,7 +19,8 @@ use crate::state::outcome::ConflictCode;
 pub(super) enum Objection {
     #[error(
         "member {new} is a witness and cannot replace member {old}, which stores data. Start the new member with `metcd serve` and \
-         an empty data directory. If the witness has already joined, first remove it with `metcd member remove {new}`"
+         an empty data directory. If the witness has already joined, first remove it with {}",
+        member_remove(*.new)
     )]
     WitnessForData { new: u64, old: u64 },
     #[error(
@@ -161,6 +162,15 @@ impl Roster {
 mod tests {
     use super::Objection::{Behind, StillNeeded, WitnessForData, WitnessMajority};
     use super::*;
+
+    #[test]
+    fn advised_removal_has_the_id_for_both_command_lines() {
+        let message = WitnessForData { new: 27, old: 1 }.to_string();
+        assert!(
+            message.ends_with("`metcd member remove 27` (`etcdctl member remove 1b`)"),
+            "{message}"
+        );
+    }
 
     /// Members 8 and 9 are witnesses. A change with a promotion and a removal is a replacement.
     fn check(voters: &[u64], promote: &[u64], remove: &[u64], lagging: &[u64], silent: &[u64]) -> Result<(), Objection> {

@@ -11,7 +11,7 @@ use std::task::{Poll, ready};
 use super::change::PendingConfChange;
 use super::copies::Objection;
 use super::reconcile::{Unfit, check_learner};
-use super::request::conflict;
+use super::request::{conflict, member_remove};
 use super::transfer::{RESPONSE_MARGIN_MS, TARGET_RESPONSE_MS, Transfer};
 use super::{LeaderError, LeaderReply, LeaderRequest, NewMember, Replica};
 use crate::replica::MAX_MEMBER_ID;
@@ -274,12 +274,11 @@ fn difference(there: &MemberRecord, member: &NewMember) -> Option<String> {
     let same_disk = member
         .incarnation
         .is_none_or(|incarnation| there.incarnation == 0 || there.incarnation == incarnation);
-    let (id, url) = (there.id, &there.peer_url);
+    let (id, url, member_remove) = (there.id, &there.peer_url, member_remove(there.id));
     match (same_id, same_place) {
         (true, true) if same_disk => None,
         (true, true) => Some(format!(
-            "member {id} at {url} is bound to another data directory: remove it first with `metcd member remove {id}`, then add it with a \
-             new ID"
+            "member {id} at {url} is bound to another data directory: remove it first with {member_remove}, then add it with a new ID"
         )),
         (true, false) => Some(format!(
             "member {id} already exists with the address {url}. Give the new member an unused ID. If it replaces member {id}, instead run \
@@ -287,7 +286,7 @@ fn difference(there: &MemberRecord, member: &NewMember) -> Option<String> {
             member.peer_url
         )),
         (false, _) => Some(format!(
-            "the address {url} belongs to member {id}. If that member is lost, run `metcd member remove {id}`, then add or start the new \
+            "the address {url} belongs to member {id}. If that member is lost, run {member_remove}, then add or start the new \
              member again. Otherwise use another address"
         )),
     }
@@ -385,7 +384,8 @@ impl<F> Replica<F> {
             Unfit::Behind => Objection::Behind(id).to_string(),
             Unfit::CutOff => format!(
                 "member {id} cannot reach the leader, member {own_id}, at {}. Open that port, or start member {own_id} with a \
-                 reachable address in --listen-peer (or --advertise-peer-url behind port forwarding)",
+                 reachable address in --listen-peer (etcd: --listen-peer-urls), or behind port forwarding in \
+                 --advertise-peer-url (etcd: --initial-advertise-peer-urls)",
                 address(own_id)
             ),
         };

@@ -118,6 +118,11 @@ pub(super) fn conflict(code: ConflictCode, detail: String) -> LeaderError {
     LeaderError::Conflict { code, detail }
 }
 
+/// Returns the advised removal for both command lines, because the leader does not know that of a joining member.
+pub(super) fn member_remove(id: u64) -> String {
+    format!("`metcd member remove {id}` (`etcdctl member remove {id:x}`)")
+}
+
 /// A leader request from a client of this member.
 pub(super) struct LeaderCall {
     pub(super) request: LeaderRequest,

@@ -126,7 +126,8 @@ mod tests {
         }
         let text = std::fs::read_to_string(path).unwrap();
         let lines = text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines();
-        for line in lines.filter(|line| !line.trim_start().starts_with("//")) {
+        // The crate core has no `Advice`, so it names both flags.
+        for line in lines.filter(|line| !line.trim_start().starts_with("//") && !line.contains("(etcd: --")) {
             let mut words = line.split(|c: char| c != '-' && !c.is_alphabetic());
             let flags = "--join --member --id --set --listen-peer --listen-client --advertise-peer-url --advertise-client-url";
             assert!(
@@ -138,7 +139,8 @@ mod tests {
 
     #[test]
     fn no_message_of_a_member_has_a_flag_that_etcd_lacks() {
-        let paths = "startup datadir transport raft_loop recovery config/check.rs config/witness.rs api/router";
+        let paths =
+            "startup datadir transport raft_loop recovery config/check.rs config/witness.rs api/router ../core/replica ../core/resources";
         for path in paths.split(' ') {
             let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
             assert!(path.exists(), "{}", path.display());

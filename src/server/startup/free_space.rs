@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use metcd_core::resources::Shortage;
 use metcd_core::resources::disk::{TOO_SMALL, WITNESS_BYTES, bytes_for_snapshots, next_check, shortage};
 use metcd_storage::disk::{self, Space};
 use tokio::task::JoinHandle;
@@ -81,6 +82,8 @@ pub(super) async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], 
         let low_disk = shortage(free, space.total, min_free, shared.store.survives_crashes());
         let earlier = std::mem::replace(&mut *shared.resources.low_disk.write(), low_disk.clone());
         match (&low_disk, earlier) {
+            // A compaction cannot help.
+            (Some(reason @ Shortage::DiskSize { .. }), None) => tracing::warn!(free, min_free, "writes fail with 507: {reason}"),
             (Some(reason), None) => tracing::warn!(
                 free,
                 min_free,

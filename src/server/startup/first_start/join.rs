@@ -196,10 +196,7 @@ fn rejection<T>(url: &str, error: ClientError) -> Result<Result<T, String>, Serv
     }
     Err(ServerError::Refused(match code.as_str() {
         NO_PROBLEM => format!("{url} returned {status} without a metcd error code: {JOIN_SETTING} requires the client URL of a member"),
-        "tls_required" => format!(
-            "{url} requires TLS ({status} {code}): use https://, {} for a private CA",
-            REMEDIES.ca
-        ),
+        "tls_required" => format!("{url} requires TLS ({status} {code}): {detail}. For a private CA, start this member {WITH_JOIN_CA}"),
         code if matches!(status, 401 | 403) => format!(
             "{url} rejected this member ({status} {code}): {detail}. Set cluster.join_token_file to a current token of a user with the \
              role join"
@@ -261,6 +258,13 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+
+    #[test]
+    fn plaintext_at_a_tls_port_shows_the_detail_and_the_setting_of_the_ca() {
+        let problem = serde_json::from_str(r#"{"status":400,"code":"tls_required","detail":"served at URL"}"#).unwrap();
+        let error = rejection::<()>("", ClientError::Refused(problem)).unwrap_err().to_string();
+        assert!(error.contains("served at URL") && error.contains("cluster.join_ca"), "{error}");
+    }
 
     #[tokio::test]
     async fn witness_waits_for_the_upgrade_of_an_older_member_that_rejects_its_field() {

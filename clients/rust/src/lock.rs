@@ -320,6 +320,11 @@ impl Lock {
         options.from_revision = Some(revision + 1);
         let change = async { self.client.watch(options).await?.wait_for_change().await };
         match timeout(RECHECK, change).await {
+            // The queue can be polled without a watch.
+            Ok(Err(error)) if error.code() == Some(super::request::NO_CLUSTER_HEADER) => {
+                sleep(RETRY).await;
+                Ok(())
+            }
             Ok(Err(error)) if error.code() != Some("compacted") => Err(error),
             Ok(_) | Err(_) => Ok(()),
         }

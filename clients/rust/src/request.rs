@@ -154,13 +154,16 @@ impl RawResponse {
     }
 }
 
+/// The code for a successful response without `Metcd-Cluster`. The error is permanent, because the proxy or the server must change.
+pub(super) const NO_CLUSTER_HEADER: &str = "no_cluster_header";
+
 /// Fails if a list or a watch comes from another cluster than `known`, whose revisions mean nothing there.
 pub(super) fn require_cluster(known: &mut Option<u64>, headers: &HeaderMap) -> Result<(), ClientError> {
     let header = headers.get("metcd-cluster").and_then(|id| id.to_str().ok());
     let Some(cluster) = header.and_then(|id| u64::from_str_radix(id, 16).ok()) else {
         let why = "the header Metcd-Cluster is missing, so a replaced cluster would pass unnoticed: let the proxy forward it, or upgrade \
                    the server";
-        return Err(ClientError::Protocol(why.to_owned()));
+        return Err(ClientError::rejection(200, NO_CLUSTER_HEADER, why.to_owned()));
     };
     if *known.get_or_insert(cluster) != cluster {
         let detail = "the endpoint now belongs to another cluster: read the keys again";

@@ -161,7 +161,9 @@ async fn identify(transport: &Transport, url: &str, error: FetchError) -> Respon
     }
     match error {
         FetchError::Unreachable(_) | FetchError::Refused { status: 500.., .. } => Response::Silent,
-        FetchError::BadUrl(_) | FetchError::Untrusted(_) | FetchError::Refused { .. } => Response::Foreign(error.to_string()),
+        FetchError::BadUrl(_) | FetchError::Untrusted(_) | FetchError::Plaintext | FetchError::Refused { .. } => {
+            Response::Foreign(error.to_string())
+        }
     }
 }
 

@@ -9,9 +9,9 @@ use reqwest::Url;
 use super::error::url_of;
 
 /// Error codes that indicate a different server at the peer's address.
-pub(super) const WRONG_SERVER_CODES: [&str; 2] = ["wrong_receiver", "cluster_mismatch"];
-/// Ends the detail of a `wrong_receiver` that needs no operator. With another code, an older sender would not try its next address.
-pub(super) const SUCCESSION: &str = "a new member has this address";
+pub(super) const WRONG_SERVER_CODES: [&str; 2] = [WRONG_RECEIVER, "cluster_mismatch"];
+/// The code for a request to another member. It also covers a replacement, because an older sender tries its next address only then.
+pub(super) const WRONG_RECEIVER: &str = "wrong_receiver";
 
 /// The addresses of one peer. The current address is used until it fails.
 pub(super) struct PeerAddresses(Mutex<Inner>);

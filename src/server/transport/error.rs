@@ -4,6 +4,8 @@ use std::error::Error as StdError;
 
 use reqwest::Url;
 
+use crate::tls::TrustError;
+
 /// Failure to fetch a peer's member table.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FetchError {
@@ -13,9 +15,12 @@ pub enum FetchError {
     /// No valid response arrived in time.
     #[error("{0}")]
     Unreachable(String),
-    /// A server responded, but the TLS settings of both sides do not match.
-    #[error("{0}")]
-    Untrusted(String),
+    /// A server responded, but the TLS handshake failed.
+    #[error(transparent)]
+    Untrusted(TrustError),
+    /// A server responded without the TLS that this member requires.
+    #[error("{}", super::http::Error::Plaintext)]
+    Plaintext,
     /// The peer returned an error.
     #[error("{status} {code}: {detail}")]
     Refused {

@@ -24,7 +24,7 @@ use metcd_core::sender::{StreamKind, TransportLimits};
 use reqwest::Url;
 use serde_json::json;
 
-use super::addresses::SUCCESSION;
+use super::addresses::WRONG_RECEIVER;
 use super::checksum::{self, Corrupted, OLD_RELEASE, UPGRADE_STEP};
 use super::duplex::{self, Frame, FrameError};
 use super::snapshot_in::{ReceiveError, Receiver};
@@ -348,19 +348,15 @@ impl Inner {
         if addressing.to == self.identity.member {
             return Ok(());
         }
-        let cause = if self.service.may_succeed(addressing.to) {
-            SUCCESSION
+        let (is_successor, code) = (self.service.may_succeed(addressing.to), WRONG_RECEIVER);
+        let cause = if is_successor {
+            "a new member has this address"
         } else {
             "a peer URL is wrong"
         };
         let detail = format!("this is member {}, not {}: {cause}", self.identity.member, addressing.to);
-        self.note(
-            addressing,
-            PeerRejection {
-                code: "wrong_receiver",
-                detail,
-            },
-        )
+        self.rejections.note_as(is_successor, addressing.from, code, &detail);
+        Err(PeerRejection { code, detail })
     }
 
     fn check_sender(&self, addressing: &Addressing) -> Result<(), PeerRejection> {

@@ -446,7 +446,8 @@ impl Transport {
 
     async fn fetch(&self, sender: &Identity, member: u64, url: Url, timeout: Duration) -> Result<serde_json::Value, FetchError> {
         let unreachable = |err: http::Error| match err {
-            http::Error::Untrusted(_) | http::Error::Plaintext => FetchError::Untrusted(with_sources(&err)),
+            http::Error::Untrusted(reason) => FetchError::Untrusted(reason),
+            http::Error::Plaintext => FetchError::Plaintext,
             http::Error::Http(_) => FetchError::Unreachable(with_sources(&err)),
         };
         let client = &self.0.fetch_client;

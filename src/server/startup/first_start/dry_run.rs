@@ -11,7 +11,7 @@ use crate::recovery;
 use crate::startup::probe::{self, Response};
 use crate::startup::{ServerError, peer_tls};
 use crate::tls::TrustError;
-use crate::transport::{Identity, Transport};
+use crate::transport::{FetchError, Identity, Transport};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -40,6 +40,12 @@ pub fn obstacles_at_peers(config: &Config, directory: &Directory) -> Result<Vec<
 
 async fn obstacle(transport: &Transport, directory: &Directory, peer: &EtcdMember) -> Option<String> {
     let url = recovery::peer_url_of(peer)?;
+    let is_refused = async || {
+        matches!(
+            transport.fetch_members(&url, TIMEOUT).await,
+            Err(FetchError::Untrusted(TrustError::Refused(_)))
+        )
+    };
     let server = match probe::respond(transport, directory.cluster_id, &url).await {
         Response::Etcd(_) => match transport.fetch_etcd_members(&url, TIMEOUT).await {
             Ok(list)
@@ -55,7 +61,7 @@ async fn obstacle(transport: &Transport, directory: &Directory, peer: &EtcdMembe
             Err(error) => format!("an etcd that does not return its members ({error})"),
         },
         // The server is probably a healthy member, whose removal would not help.
-        Response::Foreign(detail) if detail.starts_with(&TrustError::Refused(String::new()).to_string()) => {
+        Response::Foreign(detail) if is_refused().await => {
             return Some(format!(
                 "the conversion would wait for member {:x} at {url} until its certificate or its peer URL is corrected: {detail}",
                 peer.id

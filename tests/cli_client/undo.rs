@@ -499,3 +499,11 @@ fn enable_auth(server: &Server) -> Tokens {
     let alice = run(server.command().env("METCD_TOKEN", &root).args(["token", "new", "alice"]), b"").text();
     Tokens { root, alice }
 }
+
+#[test]
+fn advice_names_the_cluster_of_into() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", silent.local_addr().unwrap());
+    let error = Server::start().fails(1, &["restore", "--prefix=p/", "--revision=1", "--into", &url, "--timeout=200ms"]);
+    assert!(error.contains(&format!("`metcd --endpoints {url} status`")), "{error}");
+}

@@ -557,6 +557,7 @@ async fn small_disk_warns_and_recovers_after_half_of_the_keys_are_deleted() {
     cluster.logs(1, WARNING).await;
     let status = cluster.status(1).await;
     assert!(status["store_warning"].as_str().unwrap().contains(WARNING), "{status}");
+    assert_eq!(status["store_warning_details"]["kind"], "small_disk", "{status}");
     assert!(cluster.get(1, "metrics").await.1.contains("metcd_disk_too_small 1\n"));
     let printed = crate::identity::metcd(&["status", "--endpoints", &cluster.url(1)]);
     assert!(printed.contains(WARNING) && printed.contains("disk too small"), "{printed}");

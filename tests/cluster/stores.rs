@@ -398,6 +398,7 @@ async fn single_member_with_a_corrupted_store_serves_its_intact_keys() {
         assert_eq!(cluster.get(1, "readyz").await.0, 200);
         let status = cluster.status(1).await;
         assert!(status["store_warning"].as_str().unwrap().contains("restore"), "{status}");
+        assert_eq!(status["store_warning_details"]["kind"], "failed_read", "{status}");
         // A write can make sled move the corrupted leaf. The member then exits, and rebuilds its store.
         if store == "sled" {
             cluster.node(1).kill();

@@ -7,7 +7,7 @@ use clap::Args;
 use futures_util::future::join_all;
 use metcd_client::v1::usage::Usage;
 use metcd_client::{Client, ClientError, Health, Impairment, MemberDetail, Shortage, Status};
-use metcd_core::resources::{NEARLY_FULL_PERCENT, StoreWarning};
+use metcd_core::resources::StoreWarning;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -510,12 +510,10 @@ fn table(seen: &[MemberRow]) -> Result<(), CliError> {
 }
 
 fn note_of_warning(status: &Status) -> &'static str {
-    let percent = status.store.bytes.saturating_mul(100).checked_div(status.store.max_bytes);
     match advice::details(status.store_warning_details.as_ref()) {
         Some(StoreWarning::FailedRead { .. }) => "store cannot be read",
         Some(StoreWarning::SmallDisk { .. }) => "disk too small",
         Some(StoreWarning::NearlyFull(_)) => "store nearly full",
-        None if percent >= Some(NEARLY_FULL_PERCENT) => "store nearly full",
         None => "see the warning",
     }
 }

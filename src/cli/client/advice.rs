@@ -1,21 +1,20 @@
 //! The advice of the command line. It follows from the codes and fields of a response, and the text of a server is never changed.
 
-use std::sync::OnceLock;
-
 use metcd_client::remedy::{self, Remedies};
 use metcd_client::{ClientError, Problem, Shortage as Reported};
 use metcd_core::resources::{Commands, Shortage};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::cli::io::steps;
 
 /// The flags of this process that select the cluster.
-static FLAGS: OnceLock<String> = OnceLock::new();
+static FLAGS: Mutex<String> = Mutex::new(String::new());
 
 /// Makes all later advice name the options of the command line, and the cluster that these flags select.
 pub(crate) fn use_flags(flags: String) {
-    FLAGS.get_or_init(|| flags);
+    *FLAGS.lock() = flags;
     remedy::set(Remedies {
         endpoints: "Use --endpoints to connect to another address",
         timeout: format!("check for quorum loss with `{} status`, or increase --timeout", metcd()).leak(),
@@ -26,14 +25,19 @@ pub(crate) fn use_flags(flags: String) {
 
 /// Returns the start of an advised command that connects to the same cluster.
 pub(crate) fn metcd() -> String {
-    format!("metcd{}", FLAGS.get().map_or("", String::as_str))
+    format!("metcd{}", FLAGS.lock())
 }
 
 /// Returns the text of a server. If it advises a command, a further sentence names the flags for the same cluster.
 pub(crate) fn of_server(text: &str) -> String {
-    match FLAGS.get().filter(|flags| !flags.is_empty()) {
-        Some(flags) if steps::has_command(text) => format!("{text}. For this cluster, add{flags} to each command"),
-        Some(_) | None => text.to_owned(),
+    with_flags(text, &FLAGS.lock())
+}
+
+/// Like [`of_server`], for the cluster that these flags select.
+pub(crate) fn with_flags(text: &str, flags: &str) -> String {
+    match !flags.is_empty() && steps::has_command(text) {
+        true => format!("{text}. For this cluster, add{flags} to each client command"),
+        false => text.to_owned(),
     }
 }
 
@@ -57,6 +61,11 @@ pub(crate) fn of_shortage(text: &str, reported: Option<&Reported>, commands: Com
     let of_store = (reported.limit == "store").then_some(Shortage::Store { bytes: 0, max_bytes: 0 });
     match details(reported.details.as_ref()).or(of_store) {
         Some(shortage) => format!("{}: {}", reported.cause, shortage.advice(commands)),
+        // Without details, the text has a placeholder for the prefix of a deletion.
+        None if reported.limit == "memory" && commands.deleted != Commands::PLAIN.deleted => {
+            let Commands { metcd, deleted } = commands;
+            format!("{}. For this prefix, run `{metcd} del {deleted} --batches`", of_server(text))
+        }
         None => of_server(text),
     }
 }
@@ -88,9 +97,8 @@ fn detail(problem: &Problem, commands: Commands<'_>) -> String {
             "at least one user must have the role `root` and a password or a token without expiry: create one first (`{metcd} token new \
              USER`)"
         ),
-        ("unknown_route", _) => {
-            format!("{detail}. If the endpoint is right, the server does not support this command: check whether it runs an older release")
-        }
+        // The metrics port returns the same code.
+        ("unknown_route", _) => format!("{detail}. If the endpoint is a client URL, check whether the server is too old for this command"),
         // The remedy for rejected credentials needs other credentials. The other two messages quote keys, and advise no command.
         ("unauthenticated" | "permission_denied" | "lock_held", _) => detail.clone(),
         _ => of_server(detail),
@@ -103,8 +111,9 @@ mod tests {
     use metcd_server::api::http::ops::responses;
     use serde_json::json;
 
+    /// The detail is also the field `waited_for`.
     fn shown(code: &str, detail: &str, shortage: Option<Reported>) -> String {
-        let problem = json!({"status": 500, "code": code, "detail": detail, "shortage": shortage});
+        let problem = json!({"status": 500, "code": code, "detail": detail, "shortage": shortage, "waited_for": detail});
         let commands = Commands {
             metcd: "metcd --local=c",
             deleted: "--prefix a",
@@ -121,6 +130,10 @@ mod tests {
         );
         let message = shown("quota_exceeded", "any wording", Some(responses::shortage(&Shortage::Deletion)));
         assert!(message.contains("`metcd --local=c del --prefix a --batches`"), "{message}");
+        let mut without_details = responses::shortage(&Shortage::Deletion);
+        without_details.details = None;
+        let message = shown("quota_exceeded", "any wording", Some(without_details));
+        assert!(message.contains("`metcd --local=c del --prefix a --batches`"), "{message}");
         let mut without_details = responses::shortage(&Shortage::Store { bytes: 7, max_bytes: 5 });
         without_details.details = None;
         let message = shown("quota_exceeded", "any wording", Some(without_details));
@@ -128,6 +141,19 @@ mod tests {
             message.contains("holds 7 bytes") && message.contains("`metcd --local=c du`"),
             "{message}"
         );
+    }
+
+    #[test]
+    fn timeout_names_what_the_member_waited_for() {
+        assert!(shown("timeout", "scan", None).contains("counting the keys before the timeout: increase --timeout"));
+        assert!(shown("timeout", "revision", None).contains("`revision` in `metcd --local=c status`"));
+        assert_eq!(shown("timeout", "other", None), "other (timeout)");
+    }
+
+    #[test]
+    fn flags_of_the_cluster_are_not_advised_for_a_server() {
+        let message = with_flags("Add a data member with `metcd serve`", " --local");
+        assert!(message.ends_with("add --local to each client command"), "{message}");
     }
 
     #[test]

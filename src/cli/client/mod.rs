@@ -139,6 +139,20 @@ pub(crate) enum ClientCommand {
 }
 
 impl ClientCommand {
+    /// Returns the flags of a restore, whose `--into` selects the cluster.
+    fn online(&self) -> Option<&online::args::OnlineArgs> {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "only a restore has these flags")]
+        match self {
+            Self::Restore(restore) => Some(&restore.online),
+            Self::Snapshot(SnapshotCommand::Restore(restore)) => Some(&restore.online),
+            Self::Backup(command) => match &**command {
+                continuous::BackupCommand::Restore(restore) => Some(&restore.online),
+                continuous::BackupCommand::List(_) | continuous::BackupCommand::Verify(_) => None,
+            },
+            _ => None,
+        }
+    }
+
     /// Returns whether the command sends a password, which needs the same protection as a token.
     pub(super) fn sends_password(&self) -> bool {
         let is_of_user = |command: &ClientCommand| matches!(command, ClientCommand::User(command) if command.sends_password());
@@ -154,7 +168,11 @@ pub(crate) fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliE
     let mut args = args.located()?;
     args.sends_password = command.sends_password();
     let args = &args;
-    advice::use_flags(args.again());
+    advice::use_flags(
+        command
+            .online()
+            .map_or_else(|| args.again(), |online| online.redirected(args).again()),
+    );
     if let ClientCommand::Bench(command) = command {
         return bench::run(args, command);
     }

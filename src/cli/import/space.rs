@@ -104,7 +104,7 @@ impl Shortfall {
         let shortage = advice::details::<Shortage>(reported.details.as_ref());
         Shortfall {
             cause: format!("{} (quota_exceeded)", reported.cause),
-            remedy: shortage.map_or_else(|| advice::of_server(&reported.remedy), |shortage| shortage.remedy(commands)),
+            remedy: shortage.map_or_else(|| advice::with_flags(&reported.remedy, flags), |shortage| shortage.remedy(commands)),
             can_compaction_help: reported.limit != "disk",
         }
     }
@@ -546,5 +546,7 @@ mod tests {
         assert_eq!(shortage.remedy, "raise the quota with `metcd --local quota set a 2B`");
         field.details = None;
         assert_eq!(Shortfall::of_rejection("", Some(&field), "").remedy, "any wording");
+        field.remedy = "run `metcd quota set p/ 2`".to_owned();
+        assert!(Shortfall::of_rejection("", Some(&field), " --local").remedy.contains("add --local"));
     }
 }

@@ -30,4 +30,4 @@ pub mod turns;
 mod verdicts;
 
 pub use shortage::{Commands, Shortage, StoreWarning};
-pub use verdicts::{NEARLY_FULL_PERCENT, Verdicts};
+pub use verdicts::Verdicts;

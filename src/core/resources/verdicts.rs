@@ -10,7 +10,7 @@ use super::shortage::{Commands, NearlyFull, Shortage};
 use super::turns::Turns;
 
 /// The threshold of the warning, equal to that of the alert in `config/prometheus`.
-pub const NEARLY_FULL_PERCENT: u64 = 80;
+const NEARLY_FULL_PERCENT: u64 = 80;
 
 #[derive(Default)]
 pub struct Verdicts {

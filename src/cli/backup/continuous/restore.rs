@@ -48,7 +48,7 @@ pub(crate) struct RestoreArgs {
     #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]
-    online: OnlineArgs,
+    pub(in crate::cli) online: OnlineArgs,
     /// Write a snapshot file instead of a data directory.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["prefix", "drop_tokens", "data_dir"])]
     file: Option<PathBuf>,

@@ -39,7 +39,7 @@ pub(in crate::cli) struct OnlineArgs {
 
 impl OnlineArgs {
     /// Returns the options for the cluster that receives the keys.
-    pub(in crate::cli::backup) fn redirected(&self, client: &ClientArgs) -> ClientArgs {
+    pub(in crate::cli) fn redirected(&self, client: &ClientArgs) -> ClientArgs {
         match &self.into {
             Some(endpoints) => client.with_endpoints(endpoints),
             None => client.clone(),

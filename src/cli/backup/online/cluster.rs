@@ -12,7 +12,7 @@ use super::args::OnlineArgs;
 use super::copy::{CopyWriter, KeyCopy};
 use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
-use crate::cli::client::{ClientArgs, Session, runtime};
+use crate::cli::client::{ClientArgs, Session, advice, runtime};
 use crate::cli::io::output::warn;
 use crate::cli::keys::consent;
 
@@ -65,6 +65,7 @@ impl<'a> Cluster<'a> {
             // Advised commands need the credentials of `--local`, but must not compact or restore another cluster.
             is_local = runtime.block_on(is_same_cluster(&local, &session));
             if is_local {
+                advice::use_flags(local.flags.clone());
                 session.flags = local.flags;
             }
         }

@@ -139,6 +139,13 @@ mod tests {
     }
 
     #[test]
+    fn a_timeout_names_what_the_member_waited_for() {
+        let waited_for = |cause| body(RequestError::Unavailable(Unavailable::Timeout(cause)).into(), false)["waited_for"].take();
+        assert_eq!([TimeoutCause::Scan, TimeoutCause::Behind].map(waited_for), ["scan", "revision"]);
+        assert!(waited_for(TimeoutCause::Read).is_null());
+    }
+
+    #[test]
     fn headers_follow_the_problem() {
         let failed = ApiError::at(RequestError::State(CommandError::PreconditionFailed { current: Some(7) }), 9).into_response();
         assert_eq!(failed.status(), 412);

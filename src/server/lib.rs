@@ -24,9 +24,9 @@ pub mod datadir;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub mod fuzzing;
 pub mod listener;
-pub mod raft_loop;
+mod raft_loop;
 pub mod recovery;
 pub mod startup;
 pub mod telemetry;
 pub mod tls;
-pub mod transport;
+mod transport;

@@ -74,7 +74,7 @@ impl Class {
 
 /// An expiry that the replicated state has, or that a proposal can still add.
 #[derive(Debug, Clone, Copy)]
-pub struct Record {
+pub(crate) struct Record {
     /// The last cluster time at which the record covers a renewal.
     covers_until_ms: u64,
     /// After a late renewal of any lease, an extended record replaces it.

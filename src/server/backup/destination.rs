@@ -62,7 +62,7 @@ pub struct Destination {
 
 /// An object in a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
+pub(crate) struct Listed {
     pub(super) name: String,
     pub(super) bytes: u64,
 }

@@ -22,7 +22,7 @@ pub(super) fn ensure_exists(root: &Path) -> io::Result<()> {
 }
 
 /// Returns the client. `writes` is the name of an object that the caller creates.
-pub fn open(root: &Path, writes: Option<&str>) -> io::Result<Arc<dyn ObjectStore>> {
+pub(crate) fn open(root: &Path, writes: Option<&str>) -> io::Result<Arc<dyn ObjectStore>> {
     // Mode 0700 protects the objects, which get the default mode.
     if let Some((directory, _)) = writes.and_then(|name| name.split_once('/')) {
         create_dir_durably(&root.join(directory))?;

@@ -61,7 +61,7 @@ impl Failure {
 }
 
 /// Returns the text of an error with its root cause.
-pub fn describe(error: &dyn std::error::Error) -> String {
+pub(crate) fn describe(error: &dyn std::error::Error) -> String {
     let text = error.to_string();
     match std::iter::successors(error.source(), |error| error.source()).last() {
         Some(cause) if !text.contains(&cause.to_string()) => format!("{text}: {cause}"),

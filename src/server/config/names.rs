@@ -4,7 +4,7 @@ use super::keys::{KEYS, Key};
 use super::typos::nearest;
 
 /// Looks up `section.key`.
-pub fn find(path: &str) -> Option<&'static Key> {
+pub(crate) fn find(path: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.path == path)
 }
 

@@ -16,7 +16,7 @@ use super::pacing::ReadBudget;
 
 /// A shared flag. Relaxed ordering is sufficient: HTTP/1 uses one task, and with HTTP/2 a stale value only delays a timeout.
 #[derive(Default)]
-pub struct Flag(AtomicBool);
+pub(crate) struct Flag(AtomicBool);
 
 impl Flag {
     pub(super) fn is_set(&self) -> bool {

@@ -80,7 +80,7 @@ use slots::Slots;
 use socket2::{SockRef, TcpKeepalive};
 pub use stats::ServeStats;
 use stream::Streams;
-pub use tls::Acceptor;
+pub(crate) use tls::Acceptor;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Semaphore,

@@ -49,7 +49,7 @@ pub(crate) fn end_health_check() -> bool {
 
 /// Request extension that describes the client of the connection.
 #[derive(Debug, Clone)]
-pub struct Remote {
+pub(crate) struct Remote {
     pub addr: SocketAddr,
     /// Most recent token on this connection.
     pub token: Arc<LastToken>,
@@ -77,7 +77,7 @@ impl Remote {
 
 /// Caches the last `Authorization` token of a connection and its parsed value. Consecutive requests usually send the same token.
 #[derive(Default)]
-pub struct LastToken(Mutex<Option<Remembered>>);
+pub(crate) struct LastToken(Mutex<Option<Remembered>>);
 
 struct Remembered {
     header: Box<[u8]>,

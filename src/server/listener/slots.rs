@@ -63,7 +63,7 @@ impl Slots {
 }
 
 /// A connection's share of the connection limit.
-pub struct Slot {
+pub(crate) struct Slot {
     slots: Arc<Slots>,
     id: u64,
     user: OnceLock<String>,

@@ -12,7 +12,7 @@ use crate::datadir::origin::{EtcdPast, Founding};
 /// Whether the check allows a member to serve keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum CheckState {
+pub(crate) enum CheckState {
     /// The member has not had a leader since it started.
     #[default]
     Starting,
@@ -26,7 +26,7 @@ pub enum CheckState {
 /// The part of the result that peers receive with the member table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
-pub struct CheckReport {
+pub(crate) struct CheckReport {
     pub state: CheckState,
     /// The cluster that `metcd recover` replaced on this member.
     pub recovered_from: Option<u64>,

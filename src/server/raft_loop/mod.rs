@@ -61,7 +61,7 @@ use shared::Published;
 pub(crate) use crate::telemetry::{Histogram, HistogramView};
 pub(crate) use backlog::{AppliedBatch, Dropped, Link, Predecessor};
 pub(crate) use backup_status::{BackupShared, BackupStatus, OwnerId, PeerBackup, PeerReport};
-pub use cluster_check::{CheckReport, CheckState};
+pub(crate) use cluster_check::{CheckReport, CheckState};
 pub(crate) use error::Unavailable;
 pub(crate) use error::{ProposeError, TimeoutCause};
 pub(crate) use event::{Event, Queued, Reply};

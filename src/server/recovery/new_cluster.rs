@@ -87,7 +87,7 @@ pub struct Restored {
 ///
 /// # Errors
 /// See [`RecoveryError`].
-pub fn create(config: &Config, data_dir: &DataDir, cluster_id: u64, founding: Option<Founding>) -> Result<(), RecoveryError> {
+pub(crate) fn create(config: &Config, data_dir: &DataDir, cluster_id: u64, founding: Option<Founding>) -> Result<(), RecoveryError> {
     let snapshot_dir = data_dir.snapshot_dir();
     create_dir_durably(&snapshot_dir)?;
     if !data_dir.is_new() {

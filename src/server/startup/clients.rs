@@ -28,7 +28,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 const CATCH_UP_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Serves clients while the member starts.
-pub struct Clients {
+pub(crate) struct Clients {
     api: router::ClientService,
     member: Arc<AtomicU64>,
     stats: Arc<ServeStats>,

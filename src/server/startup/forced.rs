@@ -12,7 +12,7 @@ use crate::datadir::DataDir;
 use crate::recovery::{self, RecoveryError};
 
 /// Makes a bound directory the only member of a new cluster, which its first start then creates.
-pub async fn force_new_cluster(config: &Config, store: super::StoreSetting) -> Result<(), ServerError> {
+pub(crate) async fn force_new_cluster(config: &Config, store: super::StoreSetting) -> Result<(), ServerError> {
     if !config.forces_new_cluster() || !DataDir::is_bound(&config.node.data_dir) {
         return Ok(());
     }

@@ -12,7 +12,7 @@ use crate::config::advice::LISTEN_PEER;
 use crate::listener::{self, Acceptor, ServeLimits, ServeStats};
 use crate::tls::Security;
 
-pub struct PeerPort {
+pub(crate) struct PeerPort {
     sockets: Vec<std::net::TcpListener>,
     /// The TLS settings for connections in both directions.
     pub security: Security,

@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request that this member has rejected. Until a probe confirms it, it only names a URL to probe.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Contact {
+pub(crate) struct Contact {
     /// The URL that the sender advertises. In another namespace, it can lead to another server.
     pub peer_url: String,
     /// The cluster of the sender.
@@ -26,7 +26,7 @@ pub struct Contact {
 
 /// The result of a probe.
 #[derive(Debug, Clone, Default)]
-pub enum Response {
+pub(crate) enum Response {
     /// The first probe is in flight.
     #[default]
     Pending,
@@ -43,7 +43,7 @@ pub enum Response {
 
 /// The response of a member that belongs to no cluster yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub(crate) struct Report {
     pub id: Option<u64>,
     /// Identifies the data directory. It has no default, so that 0.3.0 is a foreign server, which prevents a creation.
     pub incarnation: u64,
@@ -64,7 +64,7 @@ pub struct Report {
 
 /// The log in a directory of etcd. A position is a term and an index.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EtcdLog {
+pub(crate) struct EtcdLog {
     pub cluster_id: u64,
     pub member_id: u64,
     pub last: (u64, u64),
@@ -92,7 +92,7 @@ pub struct EtcdLog {
 
 /// The member of a cluster that responded at a peer URL.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub struct Remote {
+pub(crate) struct Remote {
     #[serde(skip)]
     pub cluster_id: u64,
     #[serde(default)]
@@ -112,7 +112,7 @@ pub struct Remote {
 }
 
 /// Returns whether the responses show that a cluster accepts writes.
-pub fn can_write<'a>(cluster_id: u64, mut responses: impl Iterator<Item = &'a Remote>) -> bool {
+pub(crate) fn can_write<'a>(cluster_id: u64, mut responses: impl Iterator<Item = &'a Remote>) -> bool {
     responses.any(|remote| remote.cluster_id == cluster_id && remote.report.state == CheckState::Serving && remote.is_led)
 }
 

@@ -18,7 +18,7 @@ pub(crate) struct Histogram {
 
 /// A point-in-time copy of a [`Histogram`].
 #[derive(Debug, Clone, PartialEq)]
-pub struct HistogramView {
+pub(crate) struct HistogramView {
     /// Upper bound in seconds and non-cumulative count of each bucket. The last bound is infinite.
     pub buckets: Vec<(f64, u64)>,
     /// Number of observations.

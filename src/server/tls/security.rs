@@ -9,7 +9,7 @@ use super::peer::PeerKeys;
 
 /// Authentication of peer connections. The URL scheme is ignored.
 #[derive(Debug, Clone)]
-pub enum Security {
+pub(crate) enum Security {
     /// Plaintext without authentication.
     None,
     /// Mutual TLS with the peer secret or with certificates.
@@ -25,7 +25,7 @@ pub enum Security {
 
 /// A shared count of live objects.
 #[derive(Debug, Clone, Default)]
-pub struct Gauge(Arc<AtomicUsize>);
+pub(crate) struct Gauge(Arc<AtomicUsize>);
 
 /// Guard that decrements its [`Gauge`] when dropped.
 #[derive(Debug)]

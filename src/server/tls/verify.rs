@@ -131,7 +131,7 @@ impl ClientCertVerifier for CaVerifier {
 
 /// The certificate chain that the client of a connection presented in the handshake.
 #[derive(Debug)]
-pub struct ClientCertificate {
+pub(crate) struct ClientCertificate {
     leaf: CertificateDer<'static>,
     intermediates: Vec<CertificateDer<'static>>,
     /// The common name of the subject.

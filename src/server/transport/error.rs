@@ -8,7 +8,7 @@ use crate::tls::TrustError;
 
 /// Failure to fetch a peer's member table.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FetchError {
+pub(crate) enum FetchError {
     /// The URL is invalid.
     #[error("{0} is not a peer URL")]
     BadUrl(String),

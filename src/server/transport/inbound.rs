@@ -56,7 +56,7 @@ struct Receipt {
 
 /// The peer listener's service. Cheap to clone.
 #[derive(Clone)]
-pub struct PeerServer {
+pub(crate) struct PeerServer {
     router: Router,
     member: u64,
 }
@@ -171,7 +171,12 @@ impl From<ReceiveError> for Problem {
 
 impl PeerServer {
     /// Serves `service` as `identity`. If `transport` is given, its control messages can be piggybacked on responses.
-    pub fn new(service: Arc<dyn PeerService>, identity: Identity, limits: TransportLimits, transport: Option<Transport>) -> PeerServer {
+    pub(crate) fn new(
+        service: Arc<dyn PeerService>,
+        identity: Identity,
+        limits: TransportLimits,
+        transport: Option<Transport>,
+    ) -> PeerServer {
         let member = identity.member;
         let inner = Inner {
             service,

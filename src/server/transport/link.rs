@@ -118,7 +118,7 @@ impl Link {
 }
 
 /// Addressing information that the streams to a peer share.
-pub struct Destination {
+pub(crate) struct Destination {
     pub(super) peer: u64,
     pub(super) addresses: PeerAddresses,
     /// Headers that identify the sender and the receiver.

@@ -37,6 +37,8 @@ mod ride;
 mod snapshot_in;
 mod snapshot_out;
 mod stream;
+#[cfg(test)]
+mod tests;
 mod validate;
 mod wire;
 
@@ -52,18 +54,18 @@ use futures_util::future::BoxFuture;
 use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
 use raft::eraftpb::Message;
 
-pub use error::FetchError;
+pub(crate) use error::FetchError;
 pub(crate) use first_start::{FirstStartServer, FirstStartService, NO_CLUSTER};
-pub use inbound::PeerServer;
+pub(crate) use inbound::PeerServer;
 pub(crate) use outbound::PeerMetrics;
-pub use outbound::Transport;
+pub(crate) use outbound::Transport;
 pub(crate) use queue::StreamMetrics;
 
-pub use metcd_core::replica::admission::{MEMBER_REMOVED, Peer, PeerRejection, SenderIdentity};
+pub(crate) use metcd_core::replica::admission::{MEMBER_REMOVED, Peer, PeerRejection, SenderIdentity};
 
 /// Identity that this member presents to its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub(crate) struct Identity {
     pub cluster_id: u64,
     /// Member ID. It is 0 until an ID is assigned, and only [`Transport::fetch_members`] works until then.
     pub member: u64,
@@ -76,7 +78,7 @@ pub struct Identity {
 }
 
 /// Notifications from the transport to the replica. Implementations must only enqueue.
-pub trait PeerEvents: Send + Sync + 'static {
+pub(crate) trait PeerEvents: Send + Sync + 'static {
     /// Messages to the peer were lost, or it is still unreachable. See `RawNode::report_unreachable`.
     fn unreachable(&self, peer: u64);
     /// A peer refuses connections, and its outage has just begun. A port that has been closed for longer is no sign of a crash.
@@ -99,10 +101,10 @@ const OUTDATED: &str = "member_outdated";
 /// The replica's queue is full. The response is `429`, and the sender reports this member as unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the member's queue of peer messages is full")]
-pub struct Busy;
+pub(crate) struct Busy;
 
 /// Interface from the peer listener to the member. The cluster ID and the receiver are checked before each call.
-pub trait PeerService: Send + Sync + 'static {
+pub(crate) trait PeerService: Send + Sync + 'static {
     /// Checks that the sender is a member with this incarnation. Called for every request, so it must be cheap.
     fn admit(&self, sender: &SenderIdentity<'_>) -> Result<(), PeerRejection>;
     /// Notes a rejected request from another cluster for its member `to`. A probe has the receiver 0.
@@ -132,7 +134,7 @@ pub trait PeerService: Send + Sync + 'static {
 }
 
 /// Data of an outgoing snapshot. It is read on a blocking thread, a few chunks ahead of the network.
-pub trait SnapshotSource: Send + 'static {
+pub(crate) trait SnapshotSource: Send + 'static {
     /// Returns the next chunk, ideally 64 KiB to 1 MiB, or `None` at the end.
     fn next_chunk(&mut self) -> io::Result<Option<Bytes>>;
     /// Returns the estimated size, or 0 if it is unknown. The receiver checks its disk space with it.

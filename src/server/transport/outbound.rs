@@ -64,7 +64,7 @@ impl Call<'_> {
 /// Sends messages to peers. Cheap to clone. The streams close when [`Transport::set_peers`] gets an empty list or the last clone is
 /// dropped.
 #[derive(Clone)]
-pub struct Transport(Arc<Inner>);
+pub(crate) struct Transport(Arc<Inner>);
 
 struct Inner {
     identity: Identity,
@@ -96,7 +96,7 @@ impl Drop for PeerHandle {
 
 /// Metrics of the streams to one peer.
 #[derive(Debug, Clone, PartialEq)]
-pub struct PeerMetrics {
+pub(crate) struct PeerMetrics {
     /// ID of the peer.
     pub peer: u64,
     pub control: StreamMetrics,
@@ -109,7 +109,7 @@ pub struct PeerMetrics {
 
 impl Transport {
     /// Creates a transport without peers. Its tasks run on `runtime`.
-    pub fn start(
+    pub(crate) fn start(
         identity: Identity,
         limits: TransportLimits,
         events: Arc<dyn PeerEvents>,
@@ -133,7 +133,7 @@ impl Transport {
     }
 
     /// Sets the configured peer URLs, which are tried if a registered URL is unreachable.
-    pub fn set_listed(&self, listed: BTreeMap<u64, String>) {
+    pub(crate) fn set_listed(&self, listed: BTreeMap<u64, String>) {
         // The lock keeps `set_peers` from adding a peer with the earlier list.
         let peers = self.0.peers.read();
         for (id, handle) in peers.iter() {
@@ -158,7 +158,7 @@ impl Transport {
     }
 
     /// Whether the peer sent a request in the last `within`. A response does not prove that the peer can reach this member.
-    pub fn is_reached_by(&self, peer: u64, within: Duration) -> bool {
+    pub(crate) fn is_reached_by(&self, peer: u64, within: Duration) -> bool {
         let peers = self.0.peers.read();
         let since = peers.get(&peer).and_then(|handle| handle.link.request.elapsed());
         since.is_some_and(|since| since <= within)
@@ -193,17 +193,17 @@ impl Transport {
     }
 
     /// Returns the URL that the peer last advertised, if any.
-    pub fn address_named_by(&self, peer: u64) -> Option<String> {
+    pub(crate) fn address_named_by(&self, peer: u64) -> Option<String> {
         self.0.peers.read().get(&peer)?.link.destination.addresses.named()
     }
 
     /// Whether `member` responds at `url`.
-    pub async fn is_at(&self, member: u64, url: &str, timeout: Duration) -> bool {
+    pub(crate) async fn is_at(&self, member: u64, url: &str, timeout: Duration) -> bool {
         self.fetch_table(&self.0.identity, member, url, timeout).await.is_ok()
     }
 
     /// Replaces the set of peers, ignoring the local ID. Peers with an unchanged URL keep their streams. All other queues are dropped.
-    pub fn set_peers(&self, peers: Vec<Peer>) {
+    pub(crate) fn set_peers(&self, peers: Vec<Peer>) {
         let mut current = self.0.peers.write();
         current.retain(|id, handle| {
             peers
@@ -256,7 +256,7 @@ impl Transport {
 
     /// Queues messages without blocking. Messages that cannot be queued are dropped. Snapshots use
     /// [`send_snapshot`](Self::send_snapshot).
-    pub fn send(&self, messages: Vec<Message>) {
+    pub(crate) fn send(&self, messages: Vec<Message>) {
         let peers = self.0.peers.read();
         // Wake the streams after all messages are queued, so that they are sent as one batch.
         let mut wake: [Option<&Arc<Queue>>; 8] = [None; 8];
@@ -287,7 +287,7 @@ impl Transport {
 
     /// Sends an empty batch to a peer, unless a request is in flight or the peer is known to be down. A follower otherwise sends no
     /// requests to an idle leader, and would not notice that its port is closed.
-    pub fn probe(&self, peer: u64) {
+    pub(crate) fn probe(&self, peer: u64) {
         if let Some(handle) = self.0.peers.read().get(&peer) {
             handle.link.control.outbox.lock().wants_probe = true;
             handle.link.control.wake();
@@ -296,7 +296,7 @@ impl Transport {
 
     /// Streams a snapshot to `message.to` and calls [`PeerEvents::snapshot_sent`] exactly once. Fails immediately if a transfer to that
     /// peer is in progress.
-    pub fn send_snapshot(&self, message: Message, body: Box<dyn SnapshotSource>) {
+    pub(crate) fn send_snapshot(&self, message: Message, body: Box<dyn SnapshotSource>) {
         let report = Report::new(message.to, self.0.events.clone());
         let Some(peer) = self.0.peers.read().get(&message.to).cloned() else {
             return;
@@ -347,7 +347,7 @@ impl Transport {
 
     /// Relays a request to `to`, which executes it if it is the leader. `NoLeader` means that the request was not started. After `Timeout`,
     /// the outcome is unknown.
-    pub async fn call(&self, to: u64, request: &LeaderRequest, deadline: Duration) -> Result<LeaderReply, LeaderError> {
+    pub(crate) async fn call(&self, to: u64, request: &LeaderRequest, deadline: Duration) -> Result<LeaderReply, LeaderError> {
         let body = self.post_call(to, Call::One(request), deadline).await?;
         serde_json::from_slice(&body).unwrap_or(Err(LeaderError::Timeout))
     }
@@ -411,7 +411,7 @@ impl Transport {
     }
 
     /// Sends `GET /raft/members` to any member at `url`. Works before this member has joined.
-    pub async fn fetch_members(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+    pub(crate) async fn fetch_members(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
         self.fetch_table(&self.0.identity, 0, url, timeout).await
     }
 
@@ -507,7 +507,7 @@ impl Transport {
     }
 
     /// Returns the metrics of all streams, ordered by peer ID.
-    pub fn metrics(&self) -> Vec<PeerMetrics> {
+    pub(crate) fn metrics(&self) -> Vec<PeerMetrics> {
         let of = |(&peer, handle): (&u64, &Arc<PeerHandle>)| PeerMetrics {
             peer,
             control: handle.link.control.metrics(),

@@ -22,7 +22,7 @@ pub(super) struct Counters {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct StreamMetrics {
+pub(crate) struct StreamMetrics {
     /// Batches sent in requests.
     pub posts: u64,
     /// The part of `posts` that shared a duplex request.

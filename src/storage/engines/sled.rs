@@ -9,7 +9,7 @@ const LOCKED_FOR: Duration = Duration::from_secs(5);
 
 /// Opens the database in `dir` with this configuration.
 #[expect(clippy::disallowed_methods, reason = "bounded wait at startup, on a dedicated thread")]
-pub fn open(config: ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
+pub(crate) fn open(config: ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
     remove_unfinished_snapshots(dir)?;
     let config = config.path(dir);
     let deadline = Instant::now() + LOCKED_FOR;

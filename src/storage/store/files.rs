@@ -228,7 +228,7 @@ pub(super) fn claim(dir: &Path, engine: &str) -> Result<(), StoreError> {
 }
 
 /// Rejects a directory of another engine or format.
-pub fn check(dir: &Path, engine: &str) -> Result<(), StoreError> {
+pub(crate) fn check(dir: &Path, engine: &str) -> Result<(), StoreError> {
     read(dir, engine).map(drop)
 }
 

@@ -47,7 +47,7 @@ pub(super) struct Gathered {
 }
 
 /// The changes of one call of `apply`, not yet written.
-pub struct Batch<'a> {
+pub(crate) struct Batch<'a> {
     store: &'a dyn KvStore,
     counts: &'a Counts,
     pub(super) core: &'a mut Core,

@@ -23,7 +23,7 @@ const RENEWED_AFTER_MS: u64 = 300_000;
 
 /// The context in which a command is applied.
 #[derive(Debug, Clone, Copy)]
-pub struct Moment {
+pub(crate) struct Moment {
     /// Cluster time.
     pub(in crate::state) now_ms: u64,
     /// The store's revision.

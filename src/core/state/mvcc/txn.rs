@@ -63,7 +63,7 @@ pub(in crate::state) struct Path<'a> {
     pub(in crate::state) steps: Vec<Step<'a>>,
 }
 
-pub enum Step<'a> {
+pub(crate) enum Step<'a> {
     Put(&'a Put),
     Get(&'a TxnGet),
     Delete(&'a DeleteRange),

@@ -16,7 +16,7 @@ pub(in crate::state) const TABLES_KEY: &[u8] = b"tables";
 type Rewrite = fn(&dyn KvStore, &mut WriteBatch) -> Result<(), StateError>;
 
 /// A level and its migration. Only for small tables. Large tables use self-describing records.
-pub type Step = (u32, Rewrite);
+pub(crate) type Step = (u32, Rewrite);
 
 /// Sorted by level. No level has needed a migration yet.
 pub(in crate::state) const STEPS: &[Step] = &[];

@@ -17,7 +17,7 @@ struct Changes {
 }
 
 /// Checks both branches.
-pub fn changes_each_key_once(txn: &Txn) -> Result<(), Status> {
+pub(crate) fn changes_each_key_once(txn: &Txn) -> Result<(), Status> {
     changes_of(&txn.then)?;
     changes_of(&txn.or_else)?;
     Ok(())

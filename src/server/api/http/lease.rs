@@ -75,7 +75,7 @@ fn describe(lease: &LeaseInfo) -> Value {
 }
 
 /// `GET /v1/leases/{id}`
-pub async fn show(State(api): State<Api>, LeaseId(id): LeaseId, caller: Reader, _: NoQuery) -> Reply {
+pub(crate) async fn show(State(api): State<Api>, LeaseId(id): LeaseId, caller: Reader, _: NoQuery) -> Reply {
     let lease = api.lease(&caller.context(), id, true).await?;
     let mut described = describe(&lease.info);
     if let Some(remaining_ms) = lease.remaining_ms {

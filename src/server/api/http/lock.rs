@@ -203,7 +203,7 @@ pub(crate) async fn release(
 }
 
 /// `GET /v1/locks/{name}`
-pub async fn show(State(api): State<Api>, LockName(name): LockName, caller: Reader, _: NoQuery) -> Reply {
+pub(crate) async fn show(State(api): State<Api>, LockName(name): LockName, caller: Reader, _: NoQuery) -> Reply {
     let queue = api.queue(&caller.context(), &name, Dialect::Native, SHOWN_ENTRIES).await?;
     let body = LockJson {
         revision: queue.revision,

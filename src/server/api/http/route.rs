@@ -144,7 +144,7 @@ impl Route {
 
 /// A route with its path parameter.
 #[derive(Debug, PartialEq)]
-pub struct Target {
+pub(crate) struct Target {
     pub(crate) route: Route,
     /// The path parameter, or empty. For [`Route::Unknown`], the path without the leading `/`.
     pub(crate) argument: Bytes,

@@ -23,7 +23,7 @@ pub(crate) struct GetResult {
 }
 
 /// Checks that a key is neither empty nor too long.
-pub fn check_key(key: &[u8]) -> Result<(), RequestError> {
+pub(crate) fn check_key(key: &[u8]) -> Result<(), RequestError> {
     if key.is_empty() {
         return Err(RequestError::EmptyKey);
     }

@@ -32,7 +32,7 @@ pub(crate) struct Members {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
+pub(crate) struct Member {
     pub id: u64,
     /// The name. Empty until the member publishes it.
     pub name: String,
@@ -51,7 +51,7 @@ pub struct Member {
 
 /// The leader's view of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Health {
+pub(crate) struct Health {
     /// Whether the member responded recently. `None` if the leader was not contacted.
     pub healthy: Option<bool>,
     /// The highest index replicated to the member.

@@ -31,7 +31,7 @@ pub(crate) struct Alarms {
 
 /// Member status for `/status`, `/readyz`, `/members` and metrics. Cheap to read because the replica task publishes it.
 #[derive(Debug, Clone, serde::Serialize)]
-pub struct NodeStatus {
+pub(crate) struct NodeStatus {
     /// ID of this member.
     pub id: u64,
     pub role: Role,

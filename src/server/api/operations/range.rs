@@ -53,7 +53,7 @@ fn page_chunk_bytes(budget: &ResponseBudget) -> u64 {
 }
 
 /// The result of [`Api::list`].
-pub enum Listed<T> {
+pub(crate) enum Listed<T> {
     Whole(T),
     Large(Box<LargePage>),
 }
@@ -265,7 +265,7 @@ async fn in_own_task<T: Send + 'static>(read: impl Future<Output = Result<T, Fai
 }
 
 /// A page whose key-values are still in the store. See [`hold`] for the protection of its revision.
-pub struct LargePage {
+pub(crate) struct LargePage {
     api: Api,
     reader: StateReader,
     pub(crate) summary: RangeSummary,

@@ -24,7 +24,7 @@ const SCRAPE_WAIT: Duration = Duration::from_millis(500);
 
 /// The status of a member.
 #[derive(Debug, Clone)]
-pub struct Status {
+pub(crate) struct Status {
     /// The member name, by default derived from the ID.
     pub name: String,
     pub cluster_id: u64,

@@ -21,7 +21,7 @@ use crate::startup::probe::{Contact, Remote, can_write};
 
 /// A claim to which this member yields.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Listing {
+pub(crate) struct Listing {
     pub claim: Claim,
     /// The other cluster has the peer URL that this member advertises.
     pub has_own_url: bool,
@@ -48,7 +48,7 @@ impl Listing {
 
 impl Local<'_> {
     /// Returns the value of [`Local::listing`] after a round of probes.
-    pub fn next_listing(&self, seen: &Observations) -> Option<Listing> {
+    pub(crate) fn next_listing(&self, seen: &Observations) -> Option<Listing> {
         if let Some(listing) = self.listing
             && listing.is_durable
             && !self.has_ended(&listing.claim, seen)
@@ -165,7 +165,7 @@ impl Local<'_> {
     }
 
     /// Returns the report for peers and other clusters.
-    pub fn report(&self, seen: &Observations, state: CheckState, is_unused: bool) -> CheckReport {
+    pub(crate) fn report(&self, seen: &Observations, state: CheckState, is_unused: bool) -> CheckReport {
         CheckReport {
             state,
             recovered_from: self.origin.recovered_from,
@@ -179,7 +179,7 @@ impl Local<'_> {
     }
 
     /// Whether this member discards its cluster, and repeats the first start.
-    pub fn starts_again(&self) -> bool {
+    pub(crate) fn starts_again(&self) -> bool {
         self.listed_by().is_some() && self.is_disposable()
     }
 

@@ -9,8 +9,8 @@
 //! - Once a member of a cluster of several members has served, only such a claim blocks it (`claims.rs`).
 //! - A blocked member runs Raft and accepts backups and membership changes, which can resolve the conflict.
 
-pub mod claims;
-pub mod rules;
+pub(crate) mod claims;
+pub(crate) mod rules;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

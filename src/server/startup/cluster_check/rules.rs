@@ -18,7 +18,7 @@ use crate::startup::probe::{Contact, Remote};
 
 /// The consequence of a conflict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     Warn,
     Block,
     Exit,
@@ -26,7 +26,7 @@ pub enum Action {
 
 /// The probe results. Unreachable URLs have no entry.
 #[derive(Debug, Default)]
-pub struct Observations {
+pub(crate) struct Observations {
     /// By the expected member ID and the peer URL.
     pub peers: BTreeMap<(u64, String), Remote>,
     /// The URLs of `cluster.join` that lead to other clusters, with their cluster IDs.
@@ -41,7 +41,7 @@ pub struct Observations {
 
 impl Observations {
     /// Records a round of probes. `targets` is [`Local::peer_urls`].
-    pub fn record(&mut self, targets: BTreeSet<(u64, String)>, contacts: BTreeSet<Contact>, latest: BTreeMap<String, Remote>) {
+    pub(crate) fn record(&mut self, targets: BTreeSet<(u64, String)>, contacts: BTreeSet<Contact>, latest: BTreeMap<String, Remote>) {
         self.contacts = contacts;
         self.peers.retain(|target, _| targets.contains(target));
         for target in targets {
@@ -80,7 +80,7 @@ impl Observations {
     }
 
     /// Returns the responses of peers and contacts by peer URL.
-    pub fn remotes(&self) -> impl Iterator<Item = (&str, &Remote)> {
+    pub(crate) fn remotes(&self) -> impl Iterator<Item = (&str, &Remote)> {
         let peers = self.peers.iter().map(|((_, url), remote)| (url.as_str(), remote));
         let senders = self.contacts.iter().map(|contact| contact.peer_url.as_str());
         peers.chain(senders.filter_map(|url| Some((url, self.latest.get(url)?))))
@@ -88,7 +88,7 @@ impl Observations {
 }
 
 /// The local facts.
-pub struct Local<'a> {
+pub(crate) struct Local<'a> {
     pub config: &'a Config,
     pub origin: &'a Origin,
     pub listing: Option<&'a Listing>,
@@ -109,7 +109,7 @@ pub struct Local<'a> {
 
 impl Local<'_> {
     /// Returns the most severe conflict. `/readyz` shows the message without credentials, so it contains no paths or URLs.
-    pub fn conflict(&self, seen: &Observations) -> Option<(Action, String)> {
+    pub(crate) fn conflict(&self, seen: &Observations) -> Option<(Action, String)> {
         let (action, remedy) = self.remedy(seen)?;
         let peers = self
             .foreign_peers(seen)
@@ -223,7 +223,7 @@ impl Local<'_> {
     }
 
     /// Returns the listed and the registered URLs of all peers.
-    pub fn peer_urls(&self) -> BTreeSet<(u64, String)> {
+    pub(crate) fn peer_urls(&self) -> BTreeSet<(u64, String)> {
         let listed = self.listed_peers().map(|member| (member.id, member.peer_url.clone()));
         let registered = self.members.iter().filter(|member| member.id != self.id);
         listed
@@ -232,7 +232,7 @@ impl Local<'_> {
     }
 
     /// Returns the URLs for a round of probes. `seen` has the previous round.
-    pub fn urls_to_probe(&self, contacts: &BTreeSet<Contact>, seen: &Observations) -> BTreeSet<String> {
+    pub(crate) fn urls_to_probe(&self, contacts: &BTreeSet<Contact>, seen: &Observations) -> BTreeSet<String> {
         let mut urls: BTreeSet<String> = self.peer_urls().into_iter().map(|(_, url)| url).collect();
         urls.extend(contacts.iter().map(|contact| contact.peer_url.clone()));
         // A member that was started without its settings does not know all of its URLs.

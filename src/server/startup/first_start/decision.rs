@@ -38,7 +38,7 @@ const WAIT_FOR_ALL: Duration = Duration::from_secs(2);
 const WAIT_FOR_START: Duration = Duration::from_secs(5);
 
 /// The directory and the configuration.
-pub struct Own<'a> {
+pub(crate) struct Own<'a> {
     pub config: &'a Config,
     /// The restored or the configured member ID.
     pub id: Option<u64>,
@@ -52,7 +52,7 @@ pub struct Own<'a> {
 
 /// Everything that comes from outside.
 #[derive(Default)]
-pub struct Survey {
+pub(crate) struct Survey {
     /// By peer URL: all of [`Own::expected_urls`], and the senders of recent requests.
     pub peers: BTreeMap<String, Peer>,
     /// Time since the peer port was opened.
@@ -65,7 +65,7 @@ pub struct Survey {
 
 /// The latest facts about one peer URL.
 #[derive(Debug, Clone, Default)]
-pub struct Peer {
+pub(crate) struct Peer {
     pub response: Response,
     /// The value of [`Survey::elapsed`] since which the responses have been of this kind.
     pub since: Duration,
@@ -75,7 +75,7 @@ pub struct Peer {
 
 /// The next action of a member that belongs to no cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Decision {
+pub(crate) enum Decision {
     /// Write the first state of this cluster. `founding` is `None` if an initial member of an older release has created it.
     Create {
         cluster_id: u64,
@@ -93,7 +93,7 @@ pub enum Decision {
 
 /// A way into a running cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Join {
+pub(crate) enum Join {
     /// Register at these client URLs.
     Register(Vec<String>),
     /// The cluster already lists this member, and no other directory has used the ID.
@@ -102,7 +102,7 @@ pub enum Join {
 
 /// A wait for other responses.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Wait {
+pub(crate) struct Wait {
     /// The cause and the remedy. `/readyz` shows it without credentials, so it contains no paths or URLs. `None` in a normal start.
     pub reason: Option<String>,
     /// Set while this member takes part in the agreement on a new cluster.
@@ -120,7 +120,7 @@ fn wait(reason: impl Into<Option<String>>) -> Decision {
 }
 
 /// Decides among create, convert, join, replace, wait and refuse.
-pub fn decide(own: &Own<'_>, survey: &Survey) -> Decision {
+pub(crate) fn decide(own: &Own<'_>, survey: &Survey) -> Decision {
     if let Some(log) = own.etcd {
         return etcd::decide(own, log, survey);
     }
@@ -147,7 +147,7 @@ pub fn decide(own: &Own<'_>, survey: &Survey) -> Decision {
 }
 
 /// Returns the peers that a member without a state asks for the member table, in order. `found` comes from its first start.
-pub fn peers_to_ask(config: &Config, found: Vec<String>) -> Vec<String> {
+pub(crate) fn peers_to_ask(config: &Config, found: Vec<String>) -> Vec<String> {
     let mut urls = found;
     urls.extend_from_slice(&config.cluster.join_peers);
     if config.cluster.replace_lost_members {
@@ -158,7 +158,7 @@ pub fn peers_to_ask(config: &Config, found: Vec<String>) -> Vec<String> {
 }
 
 /// Whether a response ends that search. A peer that is also joining has no member table yet.
-pub fn has_member_table(remote: &Remote, cluster_id: u64) -> bool {
+pub(crate) fn has_member_table(remote: &Remote, cluster_id: u64) -> bool {
     remote.cluster_id == cluster_id && !remote.members.is_empty()
 }
 
@@ -262,7 +262,7 @@ impl Own<'_> {
     }
 
     /// Returns the response of this member to its peers.
-    pub fn report(&self, is_voting: bool) -> Report {
+    pub(crate) fn report(&self, is_voting: bool) -> Report {
         Report {
             id: self.id,
             incarnation: self.incarnation,

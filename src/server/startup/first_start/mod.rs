@@ -4,7 +4,7 @@
 //! The directory stays unbound until then, so a member that is stopped or rejected can start again with other settings.
 
 mod agreement;
-pub mod decision;
+pub(crate) mod decision;
 pub(super) mod dry_run;
 mod from_etcd;
 pub(super) mod join;

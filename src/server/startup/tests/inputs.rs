@@ -5,21 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use crate::config::{AsEtcd, Config, InitialMember};
+use crate::datadir::initial_cluster_id;
+use crate::datadir::origin::Origin;
+use crate::datadir::unbound::{RestoredState, Unbound};
+use crate::raft_loop::CheckReport;
+use crate::startup::cluster_check::claims::Listing;
+use crate::startup::cluster_check::rules::{Action, Local, Observations};
+use crate::startup::first_start::decision::{self, Decision, Own, Peer, Survey};
+use crate::startup::probe::{Contact, EtcdLog, Remote, Response};
 use metcd_core::state::command::MemberRecord;
-use metcd_server::config::{AsEtcd, Config, InitialMember};
-use metcd_server::datadir::initial_cluster_id;
-use metcd_server::datadir::origin::Origin;
-use metcd_server::datadir::unbound::{RestoredState, Unbound};
-use metcd_server::raft_loop::CheckReport;
-use metcd_server::startup::cluster_check::claims::Listing;
-use metcd_server::startup::cluster_check::rules::{Action, Local, Observations};
-use metcd_server::startup::first_start::decision::{self, Decision, Own, Peer, Survey};
-use metcd_server::startup::probe::{Contact, EtcdLog, Remote, Response};
 use metcd_storage::snapshot::etcd::{Digests, Reached, Sample};
 
-use crate::released;
-use crate::scenarios::{Directory, Scenario};
-use crate::world::{Cluster, List, Machine, Process, World};
+use super::released;
+use super::scenarios::{Directory, Scenario};
+use super::world::{Cluster, List, Machine, Process, World};
 
 const URLS: [&str; 5] = ["http://a", "http://b", "http://c", "http://d", "http://e"];
 const ETCD_CLUSTER: u64 = 0xe7cd;

@@ -1,7 +1,6 @@
 //! Explores each order of the first start, the conversion and the claims between clusters (tests/README.md).
 //!
-//! The decisions are those of the server. `world.rs` and
-//! `steps.rs` replace the disks, the network and Raft. `FAULTS` and `SEEDS` set the bounds.
+//! The decisions are those of the server. `world.rs` and `steps.rs` replace the disks, the network and Raft. `FAULTS` and `SEEDS` set the bounds.
 
 mod inputs;
 mod properties;
@@ -43,16 +42,19 @@ fn explore_all(name: &str, scenarios: &[Scenario], default_faults: usize) {
 }
 
 #[test]
+#[ignore = "extended: searches many states"]
 fn three_members_with_one_list() {
     explore_all("one list", &scenarios::of_three(false), 1);
 }
 
 #[test]
+#[ignore = "extended: searches many states"]
 fn three_members_with_growing_lists() {
     explore_all("growing lists", &scenarios::of_three(true), 1);
 }
 
 #[test]
+#[ignore = "extended: searches many states"]
 fn three_members_and_a_foreign_cluster() {
     use Directory::*;
     let running = scenarios::with_foreign_cluster(&[[Existing; 3], [Existing, Existing, Learner]]);
@@ -63,12 +65,14 @@ fn three_members_and_a_foreign_cluster() {
 }
 
 #[test]
+#[ignore = "extended: searches many states"]
 fn a_reused_address_with_equal_url_texts() {
     let reused = [&[2][..], &[1, 2]].map(|listed| beside(listed, Role::Namesake));
     explore_all("equal URL texts", &reused, 2);
 }
 
 #[test]
+#[ignore = "extended: searches many states"]
 fn five_members_by_seeds() {
     for seed in 0..bound("SEEDS", 1000) {
         let scenario = scenarios::of_five(seed);
@@ -79,6 +83,7 @@ fn five_members_by_seeds() {
 }
 
 #[test]
+#[ignore = "extended: searches many states"]
 fn the_faults_of_0_3_0_are_found() {
     use Directory::*;
     for (scenario, expected) in [

@@ -1,10 +1,10 @@
 //! The properties of each state, and of the states in which no step is due. They use none of the rules of the server.
 
-use metcd_server::raft_loop::CheckState;
+use crate::raft_loop::CheckState;
 
-use crate::inputs::View;
-use crate::scenarios::{Directory, Role};
-use crate::world::{Cluster, World};
+use super::inputs::View;
+use super::scenarios::{Directory, Role};
+use super::world::{Cluster, World};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Violation {

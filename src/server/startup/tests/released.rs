@@ -1,11 +1,11 @@
 //! The rules of 0.3.0 (commit 9eb1860) that were replaced. They show that the search finds faults. That release also compared no content,
 //! and did not store the peers of the first start.
 
+use crate::datadir::origin::Claim;
+use crate::startup::cluster_check::claims::Listing;
+use crate::startup::cluster_check::rules::{Local, Observations};
+use crate::startup::probe::{Remote, can_write};
 use metcd_core::state::command::MemberRecord;
-use metcd_server::datadir::origin::Claim;
-use metcd_server::startup::cluster_check::claims::Listing;
-use metcd_server::startup::cluster_check::rules::{Local, Observations};
-use metcd_server::startup::probe::{Remote, can_write};
 
 pub fn next_listing(local: &Local<'_>, seen: &Observations) -> Option<Listing> {
     match local.listing {

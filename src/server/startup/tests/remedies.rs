@@ -1,11 +1,11 @@
 //! An operator who does only what the messages of the members advise.
 
-use metcd_server::startup::first_start::decision::Decision;
+use crate::startup::first_start::decision::Decision;
 
-use crate::inputs::{Site, View};
-use crate::scenarios::{Directory, Scenario};
-use crate::steps::Kind;
-use crate::world::{FOREIGN_CLUSTER, List, Machine, Process, Record, World};
+use super::inputs::{Site, View};
+use super::scenarios::{Directory, Scenario};
+use super::steps::Kind;
+use super::world::{FOREIGN_CLUSTER, List, Machine, Process, Record, World};
 
 const FIRST_ADDED_ID: u64 = 30;
 /// Far more steps than any start needs.

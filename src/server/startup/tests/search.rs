@@ -8,12 +8,12 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use xxhash_rust::xxh3::Xxh3DefaultBuilder;
 
-use crate::inputs::{Site, View, first_world};
-use crate::properties::Violation;
-use crate::remedies;
-use crate::scenarios::Scenario;
-use crate::steps::{Kind, Step, Transition};
-use crate::world::World;
+use super::inputs::{Site, View, first_world};
+use super::properties::Violation;
+use super::remedies;
+use super::scenarios::Scenario;
+use super::steps::{Kind, Step, Transition};
+use super::world::World;
 
 /// Far more than any scenario needs. A loop that increases a counter would never repeat a state.
 const MAX_STATES: usize = 1_000_000;

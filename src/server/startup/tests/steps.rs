@@ -1,14 +1,14 @@
 //! The steps of machines, clients and the network. The probes of one decision see one moment.
 
-use metcd_server::datadir::origin::Founding;
-use metcd_server::raft_loop::CheckState;
-use metcd_server::startup::first_start::decision::{Decision, Join};
+use crate::datadir::origin::Founding;
+use crate::raft_loop::CheckState;
+use crate::startup::first_start::decision::{Decision, Join};
 
-use crate::inputs::{View, listed_machines, table};
-use crate::properties::Violation;
-use crate::released;
-use crate::scenarios::Directory;
-use crate::world::{Cluster, FOREIGN_CLUSTER, Process, Record, World};
+use super::inputs::{View, listed_machines, table};
+use super::properties::Violation;
+use super::released;
+use super::scenarios::Directory;
+use super::world::{Cluster, FOREIGN_CLUSTER, Process, Record, World};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Step {

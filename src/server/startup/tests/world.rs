@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use metcd_server::datadir::origin::Founding;
-use metcd_server::datadir::unbound::Votes;
-use metcd_server::raft_loop::CheckState;
-use metcd_server::startup::cluster_check::claims::Listing;
+use crate::datadir::origin::Founding;
+use crate::datadir::unbound::Votes;
+use crate::raft_loop::CheckState;
+use crate::startup::cluster_check::claims::Listing;
 
-use crate::scenarios::{Directory, Role, Scenario};
+use super::scenarios::{Directory, Role, Scenario};
 
 const EXISTING_CLUSTER: u64 = 0xe;
 pub const FOREIGN_CLUSTER: u64 = 0xf;

@@ -2,12 +2,12 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
+use crate::tls::Security;
+use crate::transport::{Identity, Peer, Transport};
 use metcd_harness::nowhere;
-use metcd_server::tls::Security;
-use metcd_server::transport::{Identity, Peer, Transport};
 use raft::eraftpb::MessageType;
 
-use crate::harness::*;
+use super::harness::*;
 
 #[tokio::test]
 async fn peers_that_change_their_address_get_new_streams() {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use crate::transport::{MEMBER_REMOVED, Peer, PeerRejection, Transport};
 use metcd_harness::nowhere;
-use metcd_server::transport::{MEMBER_REMOVED, Peer, PeerRejection, Transport};
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 
-use crate::harness::*;
-use crate::proxy::Proxy;
+use super::harness::*;
+use super::proxy::Proxy;
 
 /// Sends numbered appends until the condition is true. Returns their number.
 pub async fn keep_busy(transport: &Transport, what: &str, mut holds: impl FnMut() -> bool) -> u64 {

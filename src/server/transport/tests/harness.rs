@@ -13,15 +13,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::listener::{Acceptor, ServeLimits, serve};
+use crate::tls::Security;
+use crate::transport::{
+    Busy, Identity, Peer, PeerEvents, PeerRejection, PeerServer, PeerService, SenderIdentity, SnapshotSource, Transport,
+};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
 use metcd_core::sender::TransportLimits;
-use metcd_server::listener::{Acceptor, ServeLimits, serve};
-use metcd_server::tls::Security;
-use metcd_server::transport::{
-    Busy, Identity, Peer, PeerEvents, PeerRejection, PeerServer, PeerService, SenderIdentity, SnapshotSource, Transport,
-};
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, Message, MessageType};
 use tokio::{net::TcpListener, sync::oneshot, task::JoinHandle};
@@ -359,7 +359,7 @@ pub async fn in_time<T>(future: impl Future<Output = T>) -> T {
 
 /// Returns a plain HTTP client.
 pub fn client() -> reqwest::Client {
-    let plain = metcd_server::tls::no_server_config();
+    let plain = crate::tls::no_server_config();
     let client = reqwest::Client::builder().tls_backend_preconfigured(plain).no_proxy().build();
     client.expect("a client")
 }

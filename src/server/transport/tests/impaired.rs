@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::transport::{Peer, Transport};
 use metcd_core::replica::{LeaderError, LeaderRequest};
 use metcd_core::sender::TransportLimits;
 use metcd_harness::nowhere;
-use metcd_server::transport::{Peer, Transport};
 use raft::eraftpb::{Message, MessageType};
 
-use crate::duplex::{check_arrival, duplex_batches, keep_busy};
-use crate::harness::*;
-use crate::proxy::Proxy;
+use super::duplex::{check_arrival, duplex_batches, keep_busy};
+use super::harness::*;
+use super::proxy::Proxy;
 
 const RENEWAL: LeaderRequest = LeaderRequest::KeepAlive { lease: 30, left_ms: None };
 

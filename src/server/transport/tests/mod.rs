@@ -15,11 +15,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::tls::Security;
+use crate::transport::{FetchError, Identity, MEMBER_REMOVED, Peer, PeerRejection, Transport};
 use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
 use metcd_core::sender::TransportLimits;
 use metcd_harness::{free_ports, nowhere};
-use metcd_server::tls::Security;
-use metcd_server::transport::{FetchError, Identity, MEMBER_REMOVED, Peer, PeerRejection, Transport};
 use raft::eraftpb::{Message, MessageType};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -2,14 +2,14 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
+use crate::transport::{MEMBER_REMOVED, PeerRejection};
 use axum::Router;
 use axum::routing::post;
-use metcd_server::transport::{MEMBER_REMOVED, PeerRejection};
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 
-use crate::harness::*;
-use crate::{encoded, from_1_to_2};
+use super::harness::*;
+use super::{encoded, from_1_to_2};
 
 #[tokio::test]
 async fn raft_requests_get_400_and_probes_a_response() {

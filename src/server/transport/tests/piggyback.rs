@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::transport::Transport;
 use metcd_harness::{free_ports, nowhere};
-use metcd_server::transport::Transport;
 use raft::eraftpb::MessageType;
 use tokio::net::TcpListener;
 
-use crate::harness::*;
+use super::harness::*;
 
 /// Returns the transport of member 1 and its events, then member 2 and its transport, which has the identity `back_id`.
 async fn pair(back_id: u64) -> (Transport, Arc<Events>, Node, Transport) {

@@ -4,12 +4,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use metcd_server::transport::Peer;
+use crate::transport::Peer;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::harness::{Node, eventually};
+use super::harness::{Node, eventually};
 
 #[derive(Default)]
 pub struct Faults {

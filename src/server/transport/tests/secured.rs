@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use metcd_server::listener::Acceptor;
-use metcd_server::tls::{Gauge, PeerKeys, PeerSecret, Security};
+use crate::listener::Acceptor;
+use crate::tls::{Gauge, PeerKeys, PeerSecret, Security};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::duplex::{check_arrival, duplex_batches, keep_busy};
-use crate::harness::*;
+use super::duplex::{check_arrival, duplex_batches, keep_busy};
+use super::harness::*;
 
 /// The keys of a new secret.
 fn keys() -> Arc<PeerKeys> {

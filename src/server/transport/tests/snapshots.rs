@@ -5,14 +5,14 @@ use std::{
     time::Duration,
 };
 
+use crate::transport::SnapshotSource;
 use metcd_core::sender::TransportLimits;
-use metcd_server::transport::SnapshotSource;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
 
-use crate::{encoded, harness::*, stopped_peer};
+use super::{encoded, harness::*, stopped_peer};
 
 fn with_idle_timeout(snapshot_idle_timeout: Duration) -> TransportLimits {
     TransportLimits {
@@ -90,7 +90,7 @@ async fn rule_28_a_second_snapshot_at_the_same_time_fails_at_once() {
 
 /// Sends the start of a long snapshot, and keeps the connection open.
 async fn send_half(node: &Node, head: &[u8]) -> TcpStream {
-    let (header, checksum) = crate::from_1_to_2();
+    let (header, checksum) = super::from_1_to_2();
     let request = format!(
         "POST /raft/snapshot HTTP/1.1\r\nhost: a\r\nmetcd-peer: {header}\r\nmetcd-header-checksum: {checksum}\r\n\
          content-length: 1000000\r\n\r\n"
@@ -107,7 +107,7 @@ async fn rule_28_aborted_snapshot_leaves_no_file() {
     let head = encoded(&snapshot_message(1, 2, 5));
     let stream = send_half(&node, &head).await;
     eventually("a file", || node.recorder.files() == 1).await;
-    assert_eq!(crate::post_raw(&node, "/raft/snapshot", head).await, 429, "one at a time");
+    assert_eq!(super::post_raw(&node, "/raft/snapshot", head).await, 429, "one at a time");
     drop(stream);
     eventually("cleaned up", || node.recorder.files() == 0).await;
     assert!(node.recorder.snapshots.lock().is_empty());

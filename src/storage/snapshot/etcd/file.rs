@@ -98,7 +98,7 @@ impl EtcdFile {
     }
 }
 
-pub fn open(path: &Path) -> Result<File, EtcdFileError> {
+pub(crate) fn open(path: &Path) -> Result<File, EtcdFileError> {
     File::open(path).map_err(|source| EtcdFileError::Open {
         path: path.to_owned(),
         source,

@@ -18,7 +18,7 @@
 use metcd_core::kv_store::StoreError;
 
 /// Payload of an entry.
-pub const CHUNK_BYTES: usize = 4096 - HEAD_HEADER;
+pub(crate) const CHUNK_BYTES: usize = 4096 - HEAD_HEADER;
 /// CRC32C (u32), batch (u64), total length (u32).
 const HEAD_HEADER: usize = 16;
 /// CRC32C (u32), batch (u64).

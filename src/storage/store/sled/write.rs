@@ -34,7 +34,7 @@ const MIN_CHANGE_BYTES: usize = 2048;
 const MAX_GROWTH_BYTES: u64 = 2 * SEGMENT_BYTES as u64;
 
 #[derive(Debug)]
-pub struct Writer {
+pub(crate) struct Writer {
     pub(super) newest_batch: u64,
     /// See [`MAX_UNFLUSHED_BYTES`].
     pub(super) unflushed_bytes: usize,

@@ -23,7 +23,7 @@ pub(super) enum Attempt {
 }
 
 /// Opens a watch, starting at `from` or now. Waits only for a pending authentication change, or to confirm a rejection.
-pub async fn open(handlers: Handlers, filter: WatchFilter, from: Option<u64>) -> Attempt {
+pub(crate) async fn open(handlers: Handlers, filter: WatchFilter, from: Option<u64>) -> Attempt {
     let call = handlers.call_now();
     // The stream can be older than a pending authentication change.
     if let Err(failed) = handlers.api.wait_for_auth_state(&call.read(true)).await {

@@ -41,7 +41,7 @@ impl FromRequest<HandlerState> for Value {
 }
 
 /// The value that describes the holder of a lock. An empty body is no value.
-pub struct Description(pub(crate) Option<Bytes>);
+pub(crate) struct Description(pub(crate) Option<Bytes>);
 
 impl FromRequest<HandlerState> for Description {
     type Rejection = ApiError;

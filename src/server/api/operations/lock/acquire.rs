@@ -41,7 +41,7 @@ const LEAVE_WITHIN: Duration = Duration::from_secs(60);
 
 /// The lifetime of an entry, and the identity by which a retry finds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Tenure {
+pub(crate) enum Tenure {
     /// A lease that the caller renews.
     Lease(u64),
     /// A TTL that starts at the acquisition.
@@ -54,7 +54,7 @@ pub enum Tenure {
 
 /// A request for a lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Claim {
+pub(crate) struct Claim {
     /// The lifetime of the entry.
     pub tenure: Tenure,
     /// The value of the entry. With `None`, an adopted entry keeps its value.

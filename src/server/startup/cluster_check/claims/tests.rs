@@ -1,4 +1,4 @@
-//! The inputs that `tests/first_start` does not produce: other spellings of a URL, lagging peers and older releases.
+//! The inputs that `startup/tests` does not produce: other spellings of a URL, lagging peers and older releases.
 
 use std::collections::BTreeMap;
 

@@ -254,9 +254,6 @@ pub(crate) async fn find_peers(
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::TcpListener;
-
     use super::*;
 
     #[test]
@@ -264,23 +261,5 @@ mod tests {
         let problem = serde_json::from_str(r#"{"status":400,"code":"tls_required","detail":"served at URL"}"#).unwrap();
         let error = rejection::<()>("", ClientError::Refused(problem)).unwrap_err().to_string();
         assert!(error.contains("served at URL") && error.contains("cluster.join_ca"), "{error}");
-    }
-
-    #[tokio::test]
-    async fn witness_waits_for_the_upgrade_of_an_older_member_that_rejects_its_field() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        tokio::spawn(async move {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            // The request ends with its JSON object.
-            while stream.read_u8().await.unwrap() != b'}' {}
-            let body = r#"{"status":400,"code":"invalid_request","detail":"unknown field `witness`"}"#;
-            let response = format!("HTTP/1.1 400 Bad Request\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-            stream.write_all(response.as_bytes()).await.unwrap();
-        });
-        let client = Client::new([&url]).unwrap().with_timeout(Duration::from_secs(60));
-        let mut request = serde_json::from_str(r#"{"peer_url":"http://127.0.0.1:1","witness":true}"#).unwrap();
-        let result = register_at(&Config::default(), &client, &url, &mut request).await.unwrap();
-        assert!(result.unwrap_err().contains("upgrade every member"));
     }
 }

@@ -527,7 +527,11 @@ async fn watch_without_the_cluster_header_is_an_error() {
 
 #[tokio::test]
 async fn local_copy_reports_a_watch_without_the_cluster_header() {
-    let list = Step::Answer(200, CLUSTER, r#"{"revision":1,"kvs":[]}"#);
+    let list = Step::Answer(
+        200,
+        "connection: close\r\nmetcd-cluster: a\r\n",
+        r#"{"revision":1,"count":0,"more":false,"kvs":[]}"#,
+    );
     let server = Scripted::new(&[list, Step::Answer(200, "", OPEN)]).await;
     let mut copy = client(&[&server.url]).local_copy(Range::all()).await.unwrap();
     let error = timeout(TIMEOUT, copy.changed()).await.unwrap().unwrap_err();
@@ -538,13 +542,15 @@ async fn local_copy_reports_a_watch_without_the_cluster_header() {
 async fn lock_waiter_polls_without_the_cluster_header() {
     const OWN: &str = r#"{"key":"l/7","value":"","create_revision":7,"mod_revision":7,"version":1,"lease":"7"}"#;
     let other = OWN.replace('7', "6");
-    let queue = |kvs: &str| Step::Answer(200, "", format!(r#"{{"revision":7,"kvs":[{kvs}]}}"#).leak());
-    let (grant, watch) = (Step::Answer(201, "", r#"{"id":"7","ttl":3600}"#), Step::Answer(200, "", OPEN));
-    let server = Scripted::new(&[grant, CREATED, queue(&format!("{other},{OWN}")), watch, queue(OWN)]).await;
+    let answer = |body| Step::Answer(200, "connection: close\r\nmetcd-revision: 7\r\n", body);
+    let queue = |kvs: &str| &*format!(r#"{{"revision":7,"count":2,"more":false,"kvs":[{kvs}]}}"#).leak();
+    let lease = r#"{"id":"7","ttl":3600}"#;
+    let server = Scripted::new(&[lease, lease, "", queue(&format!("{other},{OWN}")), OPEN, queue(OWN)].map(answer)).await;
     let mut lock = super::Lock::prepare(&client(&[&server.url]), b"l", 60 * TIMEOUT).await.unwrap();
+    timeout(TIMEOUT, lock.renewed().changed()).await.unwrap().unwrap();
     lock.join("".into()).await.unwrap();
     timeout(TIMEOUT, lock.wait_for_turn()).await.unwrap().unwrap();
-    assert!(server.requests()[3].contains("/v1/watch"));
+    assert!(server.requests()[4].contains("/v1/watch"));
 }
 
 #[tokio::test]

@@ -51,7 +51,6 @@ fn report(dir: &Path, out: &mut dyn Write, with_entries: bool) -> Result<u8, Ins
     match inspected.wal() {
         Ok(wal) => Ok(write_log(wal, out, with_entries)?),
         Err(error) => {
-            writeln!(out, "copy        {} of {}", inspected.copy().display(), dir.display())?;
             writeln!(out, "corrupted   {error}")?;
             Ok(EXIT_CORRUPTED)
         }
@@ -246,7 +245,6 @@ mod tests {
             let (code, text) = looked(verify, &dir);
             assert_eq!(code, EXIT_CORRUPTED, "{text}");
             assert!(text.contains("entry 3") && text.contains("new id"), "{text}");
-            assert!(text.contains(&format!(" of {}\n", dir.display())), "{text}");
         }
     }
 

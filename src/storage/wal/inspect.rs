@@ -22,7 +22,7 @@ use crate::wal::WalEngine;
 pub struct Inspected {
     wal: Result<Box<dyn Wal>, WalError>,
     facts: Facts,
-    copy: TempDir,
+    _copy: TempDir,
 }
 
 /// Metadata that is available even if the log cannot be opened.
@@ -56,15 +56,25 @@ impl Inspected {
         &self.facts
     }
 
-    /// Returns the directory of the copy, whose files the errors name.
-    #[must_use]
-    pub fn copy(&self) -> &Path {
-        self.copy.path()
-    }
-
     /// Returns the verified log, or the error that the server would report.
     pub fn wal(&self) -> Result<&dyn Wal, &WalError> {
         self.wal.as_deref()
+    }
+}
+
+/// Replaces the path of the temporary copy with the original path in an error.
+fn in_place_of(error: WalError, copy: &Path, dir: &Path) -> WalError {
+    let relocate = |text: String| text.replace(&copy.display().to_string(), &dir.display().to_string());
+    match error {
+        WalError::Io { what, source } => WalError::Io {
+            what: relocate(what),
+            source,
+        },
+        WalError::Engine(text) => WalError::Engine(relocate(text)),
+        WalError::Corrupt(text) => WalError::Corrupt(relocate(text)),
+        WalError::Lost(text) => WalError::Lost(relocate(text)),
+        WalError::Refused(text) => WalError::Refused(relocate(text)),
+        WalError::Compacted { .. } => error,
     }
 }
 
@@ -92,14 +102,14 @@ pub fn inspect(dir: &Path) -> Result<Inspected, WalError> {
         "rocksdb" => WalEngine::RocksDb,
         other => return Err(WalError::Refused(format!("unknown log engine {other}"))),
     };
-    let wal = super::open::open_quietly(engine, copy.path(), false);
+    let wal = super::open::open_quietly(engine, copy.path(), false).map_err(|error| in_place_of(error, copy.path(), dir));
     Ok(Inspected {
         wal,
         facts: Facts {
             engine: format.engine,
             fence,
         },
-        copy,
+        _copy: copy,
     })
 }
 

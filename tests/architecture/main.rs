@@ -106,21 +106,14 @@ fn introductions_name_existing_tests() {
 }
 
 #[test]
-fn the_tree_shows_all_directories() {
-    let directories = |parent: &str| {
-        let entries = std::fs::read_dir(source().join(parent)).unwrap().map(|entry| entry.unwrap());
-        Vec::from_iter(
-            entries
-                .filter(|entry| entry.path().is_dir())
-                .map(|entry| entry.file_name().into_string().unwrap()),
-        )
-    };
-    let lines = include_str!("../../ARCHITECTURE.md").lines();
-    let mut shown = Vec::from_iter(lines.filter_map(|line| Some(line.split_once("─ ")?.1.split_once("/ ")?.0)));
-    let mut expected = Vec::from_iter(CRATES.into_iter().chain([""]).flat_map(directories));
-    shown.sort_unstable();
-    expected.sort_unstable();
-    assert_eq!(shown, expected);
+fn each_crate_lists_its_modules() {
+    for name in CRATES {
+        assert!(include_str!("../../ARCHITECTURE.md").contains(&format!("\n├─ {name}/ ")), "{name}");
+        let text = std::fs::read_to_string(source().join(name).join("lib.rs")).unwrap();
+        for module in text.lines().filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';')) {
+            assert!(module == "fuzzing" || text.contains(&format!("//! | [`{module}`] |")), "{name}: {module}");
+        }
+    }
 }
 
 /// Cargo does not search for suites, because some belong to lower crates.

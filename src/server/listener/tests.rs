@@ -69,6 +69,13 @@ impl Server {
         TcpStream::connect(self.address).await.expect("connect")
     }
 
+    /// Opens a connection and sends `bytes`.
+    async fn send(&self, bytes: &[u8]) -> TcpStream {
+        let mut stream = self.connect().await;
+        stream.write_all(bytes).await.expect("sent");
+        stream
+    }
+
     fn order_stop(&mut self) {
         self.stop.take().expect("not stopped yet").send(()).expect("the server runs");
     }
@@ -102,7 +109,29 @@ fn short(limit: Duration) -> ServeLimits {
     }
 }
 
+fn with_grace(shutdown_grace: Duration) -> ServeLimits {
+    ServeLimits {
+        shutdown_grace,
+        ..ServeLimits::default()
+    }
+}
+
 const SHORT: Duration = Duration::from_millis(300);
+
+/// Fails with `message` if the condition is still true after the timeout.
+async fn wait_while(message: &str, condition: impl Fn() -> bool) {
+    let begin = Instant::now();
+    while condition() {
+        assert!(begin.elapsed() < TIMEOUT, "{message}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Returns a streamed body of `count` chunks with `bytes` each.
+fn chunked(count: usize, bytes: usize) -> Body {
+    let chunks = (0..count).map(move |_| Ok::<_, Infallible>(Bytes::from(vec![b'x'; bytes])));
+    Body::from_stream(futures_util::stream::iter(chunks))
+}
 
 /// Reads until the server closes or resets the connection.
 async fn read_to_end(stream: &mut TcpStream) -> Vec<u8> {
@@ -154,8 +183,7 @@ async fn incomplete_first_headers_time_out() {
     let server = Server::start(router(), short(SHORT)).await;
     for sent in [&b""[..], b"GET / HT", b"GET / HTTP/1.1\r\nhost: a\r\n"] {
         let begin = Instant::now();
-        let mut stream = server.connect().await;
-        stream.write_all(sent).await.expect("sent");
+        let mut stream = server.send(sent).await;
         assert_problem(&read_to_end(&mut stream).await, 408, "request_timeout");
         assert!(
             begin.elapsed() >= SHORT - Duration::from_millis(60),
@@ -169,26 +197,28 @@ async fn incomplete_first_headers_time_out() {
 /// Preface, SETTINGS and `GET /` on stream 1.
 fn http2_get_root() -> Vec<u8> {
     let get_root = [0x82, 0x84, 0x86, 0x41, 1, b'a'];
-    let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-    sent.extend([0, 0, 0, 4, 0, 0, 0, 0, 0]);
-    sent.extend([0, 0, get_root.len() as u8, 1, 5, 0, 0, 0, 1]);
-    sent.extend(get_root);
-    sent
+    [http2::begin(), http2::frame(HEADERS, 5, 1, &get_root)].concat()
 }
 
 const HEADERS: u8 = 1;
 const GOAWAY: u8 = 7;
 
+/// Returns the header and the payload of the next HTTP/2 frame.
+async fn read_frame(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> ([u8; 9], Vec<u8>) {
+    let mut head = [0; 9];
+    timeout(TIMEOUT, stream.read_exact(&mut head))
+        .await
+        .expect("a frame in time")
+        .expect("a frame");
+    let mut payload = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
+    stream.read_exact(&mut payload).await.expect("its payload");
+    (head, payload)
+}
+
 /// The payload of the next HTTP/2 frame of that type.
 async fn next_frame(stream: &mut (impl tokio::io::AsyncRead + Unpin), wanted: u8) -> Vec<u8> {
     loop {
-        let mut head = [0; 9];
-        timeout(TIMEOUT, stream.read_exact(&mut head))
-            .await
-            .expect("a frame in time")
-            .expect("a frame");
-        let mut payload = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
-        stream.read_exact(&mut payload).await.expect("its payload");
+        let (head, payload) = read_frame(stream).await;
         if head[3] == wanted {
             return payload;
         }
@@ -198,16 +228,14 @@ async fn next_frame(stream: &mut (impl tokio::io::AsyncRead + Unpin), wanted: u8
 #[tokio::test]
 async fn http2_with_prior_knowledge_is_served() {
     let server = Server::start(router(), ServeLimits::default()).await;
-    let mut stream = server.connect().await;
-    stream.write_all(&http2_get_root()).await.expect("sent");
+    let mut stream = server.send(&http2_get_root()).await;
     assert_eq!(next_frame(&mut stream, HEADERS).await.first(), Some(&0x88), ":status 200");
 }
 
 #[tokio::test]
 async fn incomplete_later_headers_time_out() {
     let server = Server::start(router(), short(SHORT)).await;
-    let mut stream = server.connect().await;
-    stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
+    let mut stream = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(read_response(&mut stream).await.ends_with("hello"));
     // The header timeout does not apply to an idle connection.
     tokio::time::sleep(SHORT * 2).await;
@@ -217,16 +245,12 @@ async fn incomplete_later_headers_time_out() {
 
 #[tokio::test]
 async fn idle_connection_is_closed_without_a_response() {
-    let server = Server::start(
-        router(),
-        ServeLimits {
-            idle_timeout: SHORT,
-            ..ServeLimits::default()
-        },
-    )
-    .await;
-    let mut stream = server.connect().await;
-    stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
+    let limits = ServeLimits {
+        idle_timeout: SHORT,
+        ..ServeLimits::default()
+    };
+    let server = Server::start(router(), limits).await;
+    let mut stream = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(read_response(&mut stream).await.ends_with("hello"));
     assert!(read_to_end(&mut stream).await.is_empty());
 }
@@ -255,8 +279,7 @@ async fn invalid_headers_get_a_problem_document() {
 #[tokio::test]
 async fn invalid_headers_on_a_reused_connection_get_a_problem_document() {
     let server = Server::start(router(), short(TIMEOUT)).await;
-    let mut stream = server.connect().await;
-    stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
+    let mut stream = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(read_response(&mut stream).await.ends_with("hello"));
     stream.write_all(b"BAD\x01REQUEST\r\n\r\n").await.expect("sent");
     assert_problem(&read_to_end(&mut stream).await, 400, "invalid_request");
@@ -275,78 +298,50 @@ async fn body_that_resembles_a_hyper_error_is_not_modified() {
 
 #[tokio::test]
 async fn stalled_body_fails_in_the_handler() {
-    let server = Server::start(
-        router(),
-        ServeLimits {
-            body_timeout: SHORT,
-            ..ServeLimits::default()
-        },
-    )
-    .await;
-    let mut stream = server.connect().await;
-    stream
-        .write_all(b"POST /echo HTTP/1.1\r\nhost: a\r\ncontent-length: 10\r\n\r\nhalf")
-        .await
-        .expect("sent");
+    let limits = ServeLimits {
+        body_timeout: SHORT,
+        ..ServeLimits::default()
+    };
+    let server = Server::start(router(), limits).await;
+    let mut stream = server
+        .send(b"POST /echo HTTP/1.1\r\nhost: a\r\ncontent-length: 10\r\n\r\nhalf")
+        .await;
     assert!(String::from_utf8_lossy(&read_to_end(&mut stream).await).starts_with("HTTP/1.1 408"));
 }
 
 #[tokio::test]
 async fn unread_response_is_aborted() {
-    let server = Server::start(
-        router(),
-        ServeLimits {
-            write_timeout: SHORT,
-            ..ServeLimits::default()
-        },
-    )
-    .await;
-    let mut stream = server.connect().await;
-    stream.write_all(b"GET /large HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
-    let begin = Instant::now();
-    while server.stats.view().open > 0 || server.stats.view().accepted == 0 {
-        assert!(begin.elapsed() < TIMEOUT, "still open");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let limits = ServeLimits {
+        write_timeout: SHORT,
+        ..ServeLimits::default()
+    };
+    let server = Server::start(router(), limits).await;
+    let _unread = server.send(b"GET /large HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    wait_while("still open", || server.stats.view().open > 0 || server.stats.view().accepted == 0).await;
     assert_eq!(server.stats.view().write_timeouts, 1);
 }
 
 #[tokio::test]
 async fn response_can_override_the_write_timeout() {
-    let patient = |timeout| {
-        move || async move {
-            let chunks = (0..64).map(|_| Ok::<_, std::convert::Infallible>(Bytes::from(vec![b'x'; 256 << 10])));
-            let mut response = axum::response::Response::new(Body::from_stream(futures_util::stream::iter(chunks)));
-            response.extensions_mut().insert(WriteTimeout(timeout));
-            response
-        }
-    };
+    let patient = |timeout| move || async move { (axum::Extension(WriteTimeout(timeout)), chunked(64, 256 << 10)) };
     let router = router()
         .route("/patient", get(patient(None)))
         .route("/impatient", get(patient(Some(SHORT))));
-    let server = Server::start(
-        router,
-        ServeLimits {
-            write_timeout: 2 * SHORT,
-            ..ServeLimits::default()
-        },
-    )
-    .await;
-    let mut patient = server.connect().await;
-    patient
-        .write_all(b"GET /patient HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
-        .await
-        .expect("sent");
+    let limits = ServeLimits {
+        write_timeout: 2 * SHORT,
+        ..ServeLimits::default()
+    };
+    let server = Server::start(router, limits).await;
+    let mut patient = server.send(b"GET /patient HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
     // Waiting for both other responses to time out takes longer than either timeout.
     for (path, accepted) in [("/impatient", 2), ("/large", 3)] {
         let mut stream = server.connect().await;
         let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\n\r\n");
         stream.write_all(request.as_bytes()).await.expect("sent");
-        let begin = Instant::now();
-        while server.stats.view().open > 1 || server.stats.view().accepted < accepted {
-            assert!(begin.elapsed() < TIMEOUT, "{path} is still open");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        wait_while(&format!("{path} is still open"), || {
+            server.stats.view().open > 1 || server.stats.view().accepted < accepted
+        })
+        .await;
     }
     assert_eq!(server.stats.view().write_timeouts, 2);
     assert!(read_to_end(&mut patient).await.len() > 16 << 20);
@@ -354,20 +349,15 @@ async fn response_can_override_the_write_timeout() {
 
 #[tokio::test]
 async fn connections_over_the_limit_get_429() {
-    let server = Server::start(
-        router(),
-        ServeLimits {
-            max_connections: 1,
-            member: Arc::new(3.into()),
-            ..ServeLimits::default()
-        },
-    )
-    .await;
-    let mut first = server.connect().await;
-    first.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
+    let limits = ServeLimits {
+        max_connections: 1,
+        member: Arc::new(3.into()),
+        ..ServeLimits::default()
+    };
+    let server = Server::start(router(), limits).await;
+    let mut first = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(read_response(&mut first).await.ends_with("hello"));
-    let mut second = server.connect().await;
-    second.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
+    let mut second = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     let turned_away = read_to_end(&mut second).await;
     assert_problem(&turned_away, 429, "overloaded");
     let text = String::from_utf8_lossy(&turned_away);
@@ -376,13 +366,8 @@ async fn connections_over_the_limit_get_429() {
         "{text}"
     );
     drop(first);
-    let begin = Instant::now();
-    while server.stats.view().open > 0 {
-        assert!(begin.elapsed() < TIMEOUT, "the first is still counted");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    let mut third = server.connect().await;
-    third.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
+    wait_while("the first is still counted", || server.stats.view().open > 0).await;
+    let mut third = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(read_response(&mut third).await.ends_with("hello"));
 }
 
@@ -422,12 +407,7 @@ fn gated() -> (Router, Arc<Notify>, Arc<Notify>) {
 
 /// Adds `/background`, which returns a large [`Background`] response.
 fn with_background() -> Router {
-    let answer = || async {
-        let chunks = (0..64).map(|_| Ok::<_, std::convert::Infallible>(Bytes::from(vec![b'x'; 256 << 10])));
-        let mut response = axum::response::Response::new(Body::from_stream(futures_util::stream::iter(chunks)));
-        response.extensions_mut().insert(Background);
-        response
-    };
+    let answer = || async { (axum::Extension(Background), chunked(64, 256 << 10)) };
     router().route("/background", get(answer))
 }
 
@@ -438,16 +418,12 @@ async fn unread_background_response_does_not_block_others() {
     let server = Server::start(with_background(), ServeLimits::default()).await;
     let mut stopped = Vec::new();
     for _ in 0..8 {
-        let mut stream = server.connect().await;
-        stream.write_all(GET_BACKGROUND).await.expect("sent");
-        stopped.push(stream);
+        stopped.push(server.send(GET_BACKGROUND).await);
     }
     for _ in 0..3 {
-        let mut stream = server.connect().await;
-        stream.write_all(GET_BACKGROUND).await.expect("sent");
+        let mut stream = server.send(GET_BACKGROUND).await;
         assert!(read_to_end(&mut stream).await.len() > 16 << 20);
-        let mut other = server.connect().await;
-        other.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
+        let mut other = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert!(read_response(&mut other).await.ends_with("hello"));
     }
     for mut stream in stopped {
@@ -474,11 +450,7 @@ async fn fragment_in_target_is_rejected() {
             "{answer}"
         );
     }
-    let mut stream = server.connect().await;
-    stream
-        .write_all(b"POST /echo HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\na#b")
-        .await
-        .expect("sent");
+    let mut stream = server.send(b"POST /echo HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\na#b").await;
     assert!(read_response(&mut stream).await.ends_with("a#b"), "the body is not modified");
 }
 
@@ -500,8 +472,7 @@ async fn half_closed_client_gets_its_response() {
         ),
         ("POST /echo HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nhalf", "400", ""),
     ] {
-        let mut stream = server.connect().await;
-        stream.write_all(request.as_bytes()).await.expect("sent");
+        let mut stream = server.send(request.as_bytes()).await;
         stream.shutdown().await.expect("closed");
         let answer = read_to_end(&mut stream).await;
         let answer = String::from_utf8_lossy(&answer);
@@ -515,8 +486,7 @@ async fn half_closed_client_gets_its_response() {
 #[tokio::test]
 async fn half_closed_client_gets_a_large_response() {
     let server = Server::start(router(), ServeLimits::default()).await;
-    let mut stream = server.connect().await;
-    stream.write_all(b"GET /large HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
+    let mut stream = server.send(b"GET /large HTTP/1.1\r\nhost: a\r\n\r\n").await;
     stream.shutdown().await.expect("closed");
     // Let the socket buffers fill.
     tokio::time::sleep(SHORT).await;
@@ -528,8 +498,7 @@ async fn half_closed_client_gets_a_large_response() {
 async fn half_closed_client_gets_a_late_response() {
     let (router, running, go) = gated();
     let server = Server::start(router, ServeLimits::default()).await;
-    let mut stream = server.connect().await;
-    stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
+    let mut stream = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     running.notified().await;
     stream.shutdown().await.expect("closed");
     // Let the server notice the half-close. The test also passes if it does not.
@@ -566,11 +535,7 @@ async fn half_closed_connection_times_out() {
         stream.shutdown().await.expect("closed");
         read_to_end(&mut stream).await;
     }
-    let begin = Instant::now();
-    while server.stats.view().open > 0 {
-        assert!(begin.elapsed() < TIMEOUT, "the connection is still counted");
-        tokio::task::yield_now().await;
-    }
+    wait_while("the connection is still counted", || server.stats.view().open > 0).await;
 }
 
 #[tokio::test]

@@ -23,8 +23,7 @@ fn pieces() -> Router {
 }
 
 async fn ask(server: &Server, request: &str) -> (usize, Result<(), std::io::ErrorKind>) {
-    let mut stream = server.connect().await;
-    stream.write_all(request.as_bytes()).await.expect("sent");
+    let mut stream = server.send(request.as_bytes()).await;
     let mut answer = Vec::new();
     let end = timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.expect("an end in time");
     (answer.len(), end.map(drop).map_err(|error| error.kind()))
@@ -56,13 +55,8 @@ async fn response_aborted_by_shutdown_ends_with_a_reset() {
         let first = futures_util::stream::iter([Ok::<_, Infallible>(Bytes::from("first"))]);
         Body::from_stream(futures_util::StreamExt::chain(first, futures_util::stream::pending()))
     });
-    let limits = ServeLimits {
-        shutdown_grace: SHORT,
-        ..ServeLimits::default()
-    };
-    let mut server = Server::start(Router::new().route("/", endless), limits).await;
-    let mut stream = server.connect().await;
-    stream.write_all(b"GET / HTTP/1.0\r\nhost: a\r\n\r\n").await.expect("sent");
+    let mut server = Server::start(Router::new().route("/", endless), with_grace(SHORT)).await;
+    let mut stream = server.send(b"GET / HTTP/1.0\r\nhost: a\r\n\r\n").await;
     let mut answer = Vec::new();
     while !answer.ends_with(b"first") {
         let read = timeout(TIMEOUT, stream.read_buf(&mut answer))

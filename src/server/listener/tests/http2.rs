@@ -60,8 +60,7 @@ async fn reset_flood_closes_the_connection() {
     // The connection can close without a GOAWAY.
     assert!(goaway.is_none_or(|code| code == ENHANCE_YOUR_CALM), "{goaway:?}");
     // Other connections are still served.
-    let mut other = server.connect().await;
-    other.write_all(&http2_get_root()).await.expect("sent");
+    let mut other = server.send(&http2_get_root()).await;
     assert_eq!(next_frame(&mut other, HEADERS).await.first(), Some(&0x88));
 }
 
@@ -94,13 +93,7 @@ pub(super) fn get_path(stream: u32, path: &str) -> Vec<u8> {
 
 /// The next frame: its type, its flags and its stream.
 async fn any_frame(stream: &mut TcpStream) -> (u8, u8, u32) {
-    let mut head = [0; 9];
-    timeout(TIMEOUT, stream.read_exact(&mut head))
-        .await
-        .expect("a frame in time")
-        .expect("a frame");
-    let mut payload = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
-    stream.read_exact(&mut payload).await.expect("its payload");
+    let (head, _) = read_frame(stream).await;
     (head[3], head[4], u32::from_be_bytes([head[5], head[6], head[7], head[8]]))
 }
 
@@ -120,13 +113,7 @@ async fn unread_response_is_reset_and_the_connection_stays_open() {
             Body::from_stream(futures_util::StreamExt::chain(first, last)),
         )
     });
-    let list = get(|| async {
-        let chunks = (0..64).map(|_| Ok::<_, Infallible>(Bytes::from(vec![b'x'; 64 << 10])));
-        (
-            axum::Extension(WriteTimeout(Some(SHORT))),
-            Body::from_stream(futures_util::stream::iter(chunks)),
-        )
-    });
+    let list = get(|| async { (axum::Extension(WriteTimeout(Some(SHORT))), chunked(64, 64 << 10)) });
     let limits = ServeLimits {
         write_timeout: 2 * SHORT,
         ..ServeLimits::default()
@@ -165,13 +152,8 @@ async fn unread_response_is_reset_and_the_connection_stays_open() {
 
 #[tokio::test]
 async fn unread_response_does_not_delay_shutdown() {
-    let limits = ServeLimits {
-        shutdown_grace: TIMEOUT * 2,
-        ..ServeLimits::default()
-    };
-    let mut server = Server::start(router(), limits).await;
-    let mut stream = server.connect().await;
-    stream.write_all(&[begin(), get_path(1, "/large")].concat()).await.expect("sent");
+    let mut server = Server::start(router(), with_grace(TIMEOUT * 2)).await;
+    let mut stream = server.send(&[begin(), get_path(1, "/large")].concat()).await;
     while any_frame(&mut stream).await.0 != 0 {}
     server.order_stop();
     while any_frame(&mut stream).await.0 != RST_STREAM {}

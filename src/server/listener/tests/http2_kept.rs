@@ -54,8 +54,7 @@ async fn incomplete_preface_and_header_block_time_out() {
     // HEADERS without END_HEADERS requires a CONTINUATION frame.
     let half_headers = frame(HEADERS, 0, 1, &[0x82]);
     for sent in [begin()[..12].to_vec(), begin()[..24].to_vec(), [begin(), half_headers].concat()] {
-        let mut stream = server.connect().await;
-        stream.write_all(&sent).await.expect("sent");
+        let mut stream = server.send(&sent).await;
         read_to_end(&mut stream).await;
     }
     assert_eq!(server.stats.view().head_timeouts, 1);
@@ -64,8 +63,7 @@ async fn incomplete_preface_and_header_block_time_out() {
 #[tokio::test]
 async fn a_connection_may_have_ten_thousand_streams() {
     let server = Server::start(router(), ServeLimits::default()).await;
-    let mut stream = server.connect().await;
-    stream.write_all(&begin()).await.expect("sent");
+    let mut stream = server.send(&begin()).await;
     let settings = next_frame(&mut stream, SETTINGS).await;
     let max_streams = settings.chunks(6).find_map(|setting| setting.strip_prefix(&[0, 3]));
     let max_streams = u32::from_be_bytes(max_streams.expect("a limit").try_into().expect("four bytes"));
@@ -74,13 +72,7 @@ async fn a_connection_may_have_ten_thousand_streams() {
 
 #[tokio::test]
 async fn paused_client_keeps_its_streams() {
-    let list = get(|| async {
-        let pieces = (0..256).map(|_| Ok::<_, Infallible>(Bytes::from(vec![b'x'; 64 << 10])));
-        (
-            axum::Extension(WriteTimeout(None)),
-            Body::from_stream(futures_util::stream::iter(pieces)),
-        )
-    });
+    let list = get(|| async { (axum::Extension(WriteTimeout(None)), chunked(256, 64 << 10)) });
     let limits = ServeLimits {
         write_timeout: SHORT,
         ..ServeLimits::default()

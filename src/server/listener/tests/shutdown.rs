@@ -5,13 +5,8 @@ use super::*;
 #[tokio::test]
 async fn shutdown_sends_goaway_and_completes_http2_requests() {
     let (router, running, go) = gated();
-    let limits = ServeLimits {
-        shutdown_grace: TIMEOUT,
-        ..ServeLimits::default()
-    };
-    let mut server = Server::start(router, limits).await;
-    let mut stream = server.connect().await;
-    stream.write_all(&http2_get_root()).await.expect("sent");
+    let mut server = Server::start(router, with_grace(TIMEOUT)).await;
+    let mut stream = server.send(&http2_get_root()).await;
     running.notified().await;
     server.order_stop();
     next_frame(&mut stream, GOAWAY).await;
@@ -24,14 +19,9 @@ async fn shutdown_sends_goaway_and_completes_http2_requests() {
 #[tokio::test]
 async fn shutdown_completes_requests_and_rejects_new_connections() {
     let (router, running, go) = gated();
-    let limits = ServeLimits {
-        shutdown_grace: TIMEOUT,
-        ..ServeLimits::default()
-    };
-    let mut server = Server::start(router, limits).await;
+    let mut server = Server::start(router, with_grace(TIMEOUT)).await;
     let mut idle = server.connect().await;
-    let mut busy = server.connect().await;
-    busy.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
+    let mut busy = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     running.notified().await;
     server.order_stop();
     assert!(read_to_end(&mut idle).await.is_empty(), "an idle connection is closed");
@@ -47,16 +37,8 @@ async fn shutdown_completes_requests_and_rejects_new_connections() {
 #[tokio::test]
 async fn shutdown_ends_after_the_grace_period() {
     let (router, running, _go) = gated();
-    let mut server = Server::start(
-        router,
-        ServeLimits {
-            shutdown_grace: SHORT,
-            ..ServeLimits::default()
-        },
-    )
-    .await;
-    let mut busy = server.connect().await;
-    busy.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
+    let mut server = Server::start(router, with_grace(SHORT)).await;
+    let mut busy = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     running.notified().await;
     server.order_stop();
     assert!(read_to_end(&mut busy).await.is_empty());
@@ -65,16 +47,10 @@ async fn shutdown_ends_after_the_grace_period() {
 
 #[tokio::test]
 async fn shutdown_aborts_waiting_background_responses() {
-    let limits = ServeLimits {
-        shutdown_grace: SHORT,
-        ..ServeLimits::default()
-    };
-    let mut server = Server::start(with_background(), limits).await;
+    let mut server = Server::start(with_background(), with_grace(SHORT)).await;
     let mut streams = Vec::new();
     for _ in 0..8 {
-        let mut stream = server.connect().await;
-        stream.write_all(GET_BACKGROUND).await.expect("sent");
-        streams.push(stream);
+        streams.push(server.send(GET_BACKGROUND).await);
     }
     server.order_stop();
     server.stopped().await;
@@ -93,19 +69,15 @@ async fn stalled_body_does_not_delay_shutdown() {
         std::future::ready(request)
     }));
     let mut server = Server::start(echo, limits).await;
-    let mut one = server.connect().await;
-    one.write_all(b"POST /echo HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nhalf")
-        .await
-        .expect("sent");
+    let mut one = server
+        .send(b"POST /echo HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nhalf")
+        .await;
     arrived.recv().await.expect("received");
     // The same over HTTP/2, whose requests run in tasks of their own.
     let post_echo = [&[0x83, 0x86, 0x44, 5][..], b"/echo", &[0x41, 1, b'a']].concat();
-    let mut two = server.connect().await;
-    let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-    sent.extend([0, 0, 0, 4, 0, 0, 0, 0, 0]);
-    sent.extend([0, 0, post_echo.len() as u8, HEADERS, 4, 0, 0, 0, 1]);
-    sent.extend(post_echo);
-    two.write_all(&sent).await.expect("sent");
+    let mut two = server
+        .send(&[http2::begin(), http2::frame(HEADERS, 4, 1, &post_echo)].concat())
+        .await;
     arrived.recv().await.expect("received");
 
     server.order_stop();
@@ -150,12 +122,9 @@ async fn incomplete_headers_do_not_delay_shutdown() {
     let mut server = Server::start(router(), limits).await;
     let mut streams = Vec::new();
     for half in ["", "GET / HT", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"] {
-        let mut stream = server.connect().await;
-        stream.write_all(half.as_bytes()).await.expect("sent");
-        streams.push(stream);
+        streams.push(server.send(half.as_bytes()).await);
     }
-    let mut stream = server.connect().await;
-    stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
+    let mut stream = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(read_response(&mut stream).await.ends_with("hello"));
     server.order_stop();
     server.stopped().await;

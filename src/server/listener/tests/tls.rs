@@ -101,11 +101,9 @@ async fn alpn_selects_the_http_version() {
 async fn plaintext_and_invalid_handshakes_are_rejected() {
     let pki = Pki::new();
     let server = Server::secure(Acceptor::new(pki.issue().config, false), short(SHORT)).await;
-    let mut plain = server.connect().await;
-    plain
-        .write_all(b"POST /echo HTTP/1.1\r\nhost: kv.example:1\r\ncontent-length: 1\r\n\r\nx")
-        .await
-        .unwrap();
+    let mut plain = server
+        .send(b"POST /echo HTTP/1.1\r\nhost: kv.example:1\r\ncontent-length: 1\r\n\r\nx")
+        .await;
     let response = read_to_end(&mut plain).await;
     assert_problem(&response, 400, "tls_required");
     let response = String::from_utf8(response).unwrap();
@@ -128,14 +126,12 @@ async fn plaintext_and_invalid_handshakes_are_rejected() {
     let hello = [&[3, 2][..], &[7; 32], &[0, 0, 2, 0xc0, 0x13, 1, 0]].concat();
     let length = hello.len() as u8;
     let record = [&[22, 3, 1, 0, length + 4, 1, 0, 0, length][..], &hello].concat();
-    let mut old = server.connect().await;
-    old.write_all(&record).await.unwrap();
+    let mut old = server.send(&record).await;
     // An alert (21) that is fatal (2).
     assert!(matches!(read_to_end(&mut old).await.as_slice(), [21, _, _, 0, 2, 2, _]));
 
     for sent in [&b""[..], &record[..20]] {
-        let mut slow = server.connect().await;
-        slow.write_all(sent).await.unwrap();
+        let mut slow = server.send(sent).await;
         assert_eq!(read_to_end(&mut slow).await, b"");
     }
     assert_eq!(server.stats.view().head_timeouts, 2);
@@ -151,8 +147,7 @@ async fn peer_port_refers_clients_to_the_client_url() {
         ..ServeLimits::default()
     };
     let server = Server::secure(acceptor, limits).await;
-    let mut plain = server.connect().await;
-    plain.write_all(b"GET / HTTP/1.1\r\nhost: kv.example:1\r\n\r\n").await.unwrap();
+    let mut plain = server.send(b"GET / HTTP/1.1\r\nhost: kv.example:1\r\n\r\n").await;
     let response = read_to_end(&mut plain).await;
     assert_problem(&response, 400, "tls_required");
     let response = String::from_utf8(response).unwrap();
@@ -167,8 +162,7 @@ async fn peer_port_refers_clients_to_the_client_url() {
 async fn plaintext_is_served_during_a_migration_to_tls() {
     let pki = Pki::new();
     let server = Server::secure(Acceptor::new(pki.issue().config, true), ServeLimits::default()).await;
-    let mut plain = server.connect().await;
-    plain.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+    let mut plain = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(read_response(&mut plain).await.ends_with("hello"));
     assert_eq!(server.stats.view().plain, 1);
     assert!(

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use crate::tls::Security;
-use crate::transport::{Identity, Peer, Transport};
+use crate::transport::{Identity, Peer};
 use metcd_harness::nowhere;
 use raft::eraftpb::MessageType;
 
@@ -65,17 +65,11 @@ async fn peer_is_found_at_its_configured_or_advertised_address() {
     let (other, moved) = (Node::start(3).await, Node::start(2).await);
     let (told, _) = transport(1, limits(), vec![Peer { id: 2, ..other.peer() }]);
     let own = Node::answering(listen().await, 1, limits(), Some(told.clone()));
-    let speaker = Transport::start(
-        Identity {
-            peer_url: moved.url().as_str().into(),
-            ..identity(2)
-        },
-        limits(),
-        std::sync::Arc::new(Events::default()),
-        tokio::runtime::Handle::current(),
-        Security::None,
-    )
-    .expect("a transport");
+    let speaker = Identity {
+        peer_url: moved.url().as_str().into(),
+        ..identity(2)
+    };
+    let (speaker, _) = transport_as(speaker, limits(), Security::None);
     speaker.set_peers(vec![own.peer()]);
     assert!(!told.is_reached_by(2, TIMEOUT));
     speaker.send(vec![message(MessageType::MsgHeartbeat, 2, 1, 0)]);

@@ -213,6 +213,12 @@ impl Node {
         Node::start_at(listen().await, id, long_timeouts())
     }
 
+    /// Rejects all further Raft requests.
+    pub fn reject_with(&self, code: &'static str, detail: &str) {
+        let detail = detail.to_owned();
+        *self.recorder.refusal.lock() = Some(PeerRejection { code, detail });
+    }
+
     pub fn start_at(listener: TcpListener, id: u64, limits: TransportLimits) -> Node {
         Node::answering(listener, id, limits, None)
     }
@@ -272,10 +278,15 @@ pub fn transport_over(id: u64, security: Security, peers: Vec<Peer>) -> (Transpo
     start(id, long_timeouts(), security, peers)
 }
 
-fn start(id: u64, limits: TransportLimits, security: Security, peers: Vec<Peer>) -> (Transport, Arc<Events>) {
+/// Starts a transport without peers.
+pub fn transport_as(identity: Identity, limits: TransportLimits, security: Security) -> (Transport, Arc<Events>) {
     let events = Arc::new(Events::default());
-    let transport =
-        Transport::start(identity(id), limits, events.clone(), tokio::runtime::Handle::current(), security).expect("a transport");
+    let transport = Transport::start(identity, limits, events.clone(), tokio::runtime::Handle::current(), security).expect("a transport");
+    (transport, events)
+}
+
+fn start(id: u64, limits: TransportLimits, security: Security, peers: Vec<Peer>) -> (Transport, Arc<Events>) {
+    let (transport, events) = transport_as(identity(id), limits, security);
     transport.set_peers(peers);
     (transport, events)
 }

@@ -16,7 +16,7 @@ use std::{
 };
 
 use crate::tls::Security;
-use crate::transport::{FetchError, Identity, MEMBER_REMOVED, Peer, PeerRejection, Transport};
+use crate::transport::{FetchError, Identity, MEMBER_REMOVED, Peer};
 use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
 use metcd_core::sender::TransportLimits;
 use metcd_harness::{free_ports, nowhere};
@@ -201,38 +201,21 @@ async fn message_to_an_unknown_peer_is_reported() {
 async fn rule_27_wrong_cluster_wrong_receiver_and_unknown_senders_are_rejected() {
     let node = Node::start(2).await;
     let refused_as = async |identity: Identity, peer: Peer| {
-        let events = std::sync::Arc::new(Events::default());
         let from = identity.member;
-        let transport = Transport::start(
-            identity,
-            long_timeouts(),
-            events.clone(),
-            tokio::runtime::Handle::current(),
-            Security::None,
-        )
-        .expect("a transport");
+        let (transport, events) = transport_as(identity, long_timeouts(), Security::None);
         let to = peer.id;
         transport.set_peers(vec![peer]);
         transport.send(vec![append(from, to, 1, 10)]);
         eventually("refused", || !events.refused.lock().is_empty()).await;
         events.refused.lock()[0].1.clone()
     };
-    assert_eq!(
-        refused_as(
-            Identity {
-                cluster_id: 1,
-                ..identity(1)
-            },
-            node.peer()
-        )
-        .await,
-        "cluster_mismatch"
-    );
+    let stranger = Identity {
+        cluster_id: 1,
+        ..identity(1)
+    };
+    assert_eq!(refused_as(stranger, node.peer()).await, "cluster_mismatch");
     assert_eq!(refused_as(identity(1), Peer { id: 3, ..node.peer() }).await, "wrong_receiver");
-    *node.recorder.refusal.lock() = Some(PeerRejection {
-        code: "member_reincarnated",
-        detail: "another directory".into(),
-    });
+    node.reject_with("member_reincarnated", "another directory");
     assert_eq!(refused_as(identity(1), node.peer()).await, "member_reincarnated");
     assert!(node.recorder.stepped.lock().is_empty());
 }
@@ -240,10 +223,7 @@ async fn rule_27_wrong_cluster_wrong_receiver_and_unknown_senders_are_rejected()
 #[tokio::test]
 async fn removed_member_is_notified() {
     let node = Node::start(2).await;
-    *node.recorder.refusal.lock() = Some(PeerRejection {
-        code: MEMBER_REMOVED,
-        detail: "member 1 was removed".into(),
-    });
+    node.reject_with(MEMBER_REMOVED, "member 1 was removed");
     let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
     transport.send(vec![message(MessageType::MsgRequestVote, 1, 2, 1)]);
     eventually("told", || !events.removed.lock().is_empty()).await;
@@ -428,10 +408,7 @@ async fn relayed_requests_return_a_result_or_time_out() {
     );
     let late = transport.call(2, &LeaderRequest::Progress, Duration::from_millis(100)).await;
     assert_eq!(late, Err(LeaderError::Timeout), "the request was started");
-    *node.recorder.refusal.lock() = Some(PeerRejection {
-        code: "unknown_member",
-        detail: String::new(),
-    });
+    node.reject_with("unknown_member", "");
     assert_eq!(
         transport.call(2, &LeaderRequest::Progress, TIMEOUT).await,
         Err(LeaderError::NoLeader),
@@ -448,10 +425,7 @@ async fn relayed_requests_return_a_result_or_time_out() {
 #[tokio::test]
 async fn member_list_requires_only_the_cluster_id() {
     let node = Node::start(2).await;
-    *node.recorder.refusal.lock() = Some(PeerRejection {
-        code: "member_reincarnated",
-        detail: String::new(),
-    });
+    node.reject_with("member_reincarnated", "");
     let (transport, _) = transport(1, long_timeouts(), vec![]);
     let members = transport.fetch_members(&node.url(), TIMEOUT).await;
     assert_eq!(members, Ok(serde_json::json!({ "answered_by": 2 })));
@@ -468,14 +442,7 @@ async fn member_list_requires_only_the_cluster_id() {
         cluster_id: 9,
         ..identity(1)
     };
-    let stranger = Transport::start(
-        stranger,
-        long_timeouts(),
-        std::sync::Arc::new(Events::default()),
-        tokio::runtime::Handle::current(),
-        Security::None,
-    )
-    .expect("a transport");
+    let (stranger, _) = transport_as(stranger, long_timeouts(), Security::None);
     let refused = stranger.fetch_members(&node.url(), TIMEOUT).await;
     assert!(
         matches!(refused, Err(FetchError::Refused { status: 412, ref code, .. }) if code == "cluster_mismatch"),

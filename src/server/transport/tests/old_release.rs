@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::transport::{MEMBER_REMOVED, PeerRejection};
+use crate::transport::MEMBER_REMOVED;
 use axum::Router;
 use axum::routing::post;
 use raft::eraftpb::MessageType;
@@ -15,10 +15,7 @@ use super::{encoded, from_1_to_2};
 async fn raft_requests_get_400_and_probes_a_response() {
     let node = Node::start(2).await;
     // This rejection would stop the sender.
-    *node.recorder.refusal.lock() = Some(PeerRejection {
-        code: MEMBER_REMOVED,
-        detail: String::new(),
-    });
+    node.reject_with(MEMBER_REMOVED, "");
     let send = async |request: reqwest::RequestBuilder, sender: String| {
         let response = in_time(request.header("metcd-peer", sender).send()).await.unwrap();
         (response.status().as_u16(), response.json::<serde_json::Value>().await.unwrap())

@@ -233,14 +233,9 @@ async fn no_change_before(session: &Session, key: &[u8], time_ms: u64) -> CliErr
         "specify a --revision from `{} log {separator}{typed}`, or use a backup",
         advice::metcd()
     );
-    let options = HistoryOptions {
-        limit: Some(1),
-        keys_only: true,
-        ..HistoryOptions::default()
-    };
     let is_key = session
         .client
-        .key_history(key, &options)
+        .key_history(key, &one_change())
         .await
         .is_ok_and(|page| !page.changes.is_empty());
     let remedy = match is_key {
@@ -340,4 +335,13 @@ fn had_a_lease(session: &Session, key: &[u8], revision: u64) -> CliError {
          `{metcd} get --revision {revision} {separator}{typed} >FILE`. Then write it with a new TTL: \
          `{metcd} put --ttl 1h {separator}{typed} - <FILE`"
     ))
+}
+
+/// Returns the options that read one change, without values.
+pub(super) fn one_change() -> HistoryOptions {
+    HistoryOptions {
+        limit: Some(1),
+        keys_only: true,
+        ..HistoryOptions::default()
+    }
 }

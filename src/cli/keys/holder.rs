@@ -3,11 +3,12 @@
 use std::process::Command;
 use std::time::Duration;
 
-use metcd_client::{HistoryOptions, KeyValue};
+use metcd_client::KeyValue;
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use super::history::one_change;
 use super::kv::shortened;
 use crate::cli::client::Session;
 use crate::cli::io::output::visible;
@@ -51,12 +52,7 @@ fn host_name() -> Option<String> {
 /// Describes the owner of the first key in a queue, and the command that releases the key.
 pub(crate) async fn describe(session: &Session, holder: &KeyValue) -> String {
     let client = session.client.clone().with_timeout(DETAIL_TIMEOUT);
-    let options = HistoryOptions {
-        limit: Some(1),
-        keys_only: true,
-        ..HistoryOptions::default()
-    };
-    let history = client.key_history(&holder.key, &options).await;
+    let history = client.key_history(&holder.key, &one_change()).await;
     let change = history
         .into_iter()
         .flat_map(|page| page.changes)

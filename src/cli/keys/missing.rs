@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use metcd_client::{Client, ClientError, HistoryOptions, ListOptions, Range};
+use metcd_client::{Client, ClientError, ListOptions, Range};
 
+use super::history::one_change;
 use crate::cli::client::Session;
 use crate::cli::client::args::wildcard_hint;
 
@@ -87,12 +88,7 @@ async fn has_longer_keys(client: &Client, key: &[u8], lookup: Lookup) -> Result<
     let revision = match lookup {
         Lookup::Keys(revision) => revision,
         Lookup::History => {
-            let options = HistoryOptions {
-                limit: Some(1),
-                keys_only: true,
-                ..HistoryOptions::default()
-            };
-            let page = client.history(&range, &options).await?;
+            let page = client.history(&range, &one_change()).await?;
             if page
                 .changes
                 .iter()

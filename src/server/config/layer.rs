@@ -136,12 +136,8 @@ impl Layer {
     }
 
     /// Reads the command-line settings. A duplicate key is ambiguous and is rejected.
-    pub(crate) fn from_flags(flags: &[Flag]) -> Result<Self, ConfigError> {
-        Self::from_flags_with(flags, |_| None)
-    }
-
-    /// Like [`from_flags`](Self::from_flags). `other_kind` can replace the type of a key.
-    pub(crate) fn from_flags_with(flags: &[Flag], other_kind: fn(&str) -> Option<Kind>) -> Result<Self, ConfigError> {
+    /// `other_kind` can replace the type of a key.
+    pub(crate) fn from_flags(flags: &[Flag], other_kind: fn(&str) -> Option<Kind>) -> Result<Self, ConfigError> {
         let mut layer = Self::default();
         let mut problems = Vec::new();
         for flag in flags {

@@ -74,7 +74,7 @@ pub fn data_dir(sources: &Sources) -> Result<PathBuf, ConfigError> {
 /// Returns the layers above the defaults, and a warning about the data directory.
 fn read_layers(sources: &Sources) -> Result<(Vec<Layer>, Option<String>), ConfigError> {
     let mut layers = Vec::from_iter(sources.file.as_deref().map(read_file).transpose()?);
-    layers.extend([Layer::from_env(&sources.env)?, Layer::from_flags(&sources.flags)?]);
+    layers.extend([Layer::from_env(&sources.env)?, Layer::from_flags(&sources.flags, |_| None)?]);
     let warning = locate_generated(&mut layers);
     Ok((layers, warning))
 }
@@ -96,13 +96,13 @@ fn locate_generated(layers: &mut [Layer]) -> Option<String> {
 /// # Errors
 /// See [`load`].
 pub fn load_as_etcd(env: &[(OsString, OsString)], flags: &[Flag], as_etcd: AsEtcd) -> Result<Loaded, ConfigError> {
-    let loaded = merge_as([Layer::from_env(env)?, Layer::from_flags_with(flags, wider_kind)?], Some(as_etcd))?;
+    let loaded = merge_as([Layer::from_env(env)?, Layer::from_flags(flags, wider_kind)?], Some(as_etcd))?;
     check_variables(loaded, env, environment::DATA_AND_ACCESS)
 }
 
 /// Returns the invalid values among the translated flags of etcd. Unlike [`load_as_etcd`], it accepts an incomplete list.
 pub fn etcd_flag_problems(flags: &[Flag]) -> Vec<Problem> {
-    Layer::from_flags_with(flags, wider_kind)
+    Layer::from_flags(flags, wider_kind)
         .err()
         .map_or_else(Vec::new, |error| error.problems)
 }

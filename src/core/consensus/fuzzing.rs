@@ -1,7 +1,7 @@
 //! Fuzzing entry point, see `metcd_server::fuzzing`. Member 2 of a three-member cluster steps arbitrary messages that passed the
 //! transport's validation. Entries are persisted and applied immediately.
 
-#![cfg(any(feature = "fuzzing", debug_assertions))]
+#![cfg(any(test, feature = "fuzzing", debug_assertions))]
 
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType, HardState, Message, MessageType};
@@ -61,9 +61,25 @@ pub(super) fn message(kind: MessageType, term: u64) -> Message {
 
 /// Creates an initial member of a three-member cluster, with the bootstrap snapshot and an empty log.
 pub(super) fn initial_member() -> Option<Consensus> {
+    let options = Options {
+        id: OWN,
+        boot: 1,
+        heartbeat_ticks: 2,
+        election_ticks: 10,
+        max_inflight: 8,
+        max_message_bytes: 1 << 20,
+        seed: 1,
+        witness: false,
+        linger_ticks: 100,
+        max_unapplied_bytes: 64 << 20,
+        batch_delay_ms: 0,
+    };
+    bootstrapped(options, ConfState::from((vec![PEERS[0], OWN, PEERS[1]], vec![])))
+}
+
+/// Starts a member with the bootstrap snapshot of `conf_state` and an empty log.
+pub(crate) fn bootstrapped(options: Options, conf_state: ConfState) -> Option<Consensus> {
     let start = LogStart { index: 1, term: 1 };
-    let mut conf_state = ConfState::default();
-    conf_state.set_voters(vec![PEERS[0], OWN, PEERS[1]]);
     let hard_state = HardState {
         term: 1,
         commit: 1,
@@ -81,19 +97,6 @@ pub(super) fn initial_member() -> Option<Consensus> {
         index: 1,
         term: 1,
         conf_state,
-    };
-    let options = Options {
-        id: OWN,
-        boot: 1,
-        heartbeat_ticks: 2,
-        election_ticks: 10,
-        max_inflight: 8,
-        max_message_bytes: 1 << 20,
-        seed: 1,
-        witness: false,
-        linger_ticks: 100,
-        max_unapplied_bytes: 64 << 20,
-        batch_delay_ms: 0,
     };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     Consensus::start(options, image, applied, 0, &logger).ok()

@@ -34,3 +34,22 @@ pub struct PeerProgress {
     #[serde(skip)]
     pub round_trip_ms: Option<u64>,
 }
+
+#[cfg(test)]
+impl PeerProgress {
+    /// Returns an active member without lag or impairment.
+    pub(crate) fn healthy(id: u64, match_index: u64) -> PeerProgress {
+        PeerProgress {
+            id,
+            match_index,
+            active: true,
+            snapshot: false,
+            lags: false,
+            reaches_leader: true,
+            impairment: None,
+            witness: false,
+            keeps_up: true,
+            round_trip_ms: None,
+        }
+    }
+}

@@ -116,10 +116,8 @@ impl Consensus {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Consensus, Input, LogImage, Options};
-    use crate::state::LogPosition;
-    use crate::wal::{LogStart, Recovered};
-    use raft::eraftpb::{ConfState, HardState};
+    use super::super::{Consensus, Input, Options, fuzzing};
+    use raft::eraftpb::ConfState;
 
     /// A sole voter elects itself within one call, and has a learner to send to.
     fn sole_voter_with_a_learner() -> Consensus {
@@ -136,28 +134,7 @@ mod tests {
             seed: 7,
             witness: false,
         };
-        let hard_state = HardState {
-            term: 1,
-            commit: 1,
-            ..Default::default()
-        };
-        let start = LogStart { index: 1, term: 1 };
-        let recovered = Recovered {
-            hard_state,
-            start,
-            last_index: 1,
-        };
-        let image = LogImage {
-            recovered,
-            ..LogImage::default()
-        };
-        let applied = LogPosition {
-            index: 1,
-            term: 1,
-            conf_state: ConfState::from((vec![1], vec![2])),
-        };
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
-        Consensus::start(options, image, applied, 0, &logger).unwrap()
+        fuzzing::bootstrapped(options, ConfState::from((vec![1], vec![2]))).unwrap()
     }
 
     #[test]

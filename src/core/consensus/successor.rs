@@ -55,16 +55,8 @@ mod tests {
     /// Returns the members from 1 on. Member 1 is the leader.
     fn at(round_trips_ms: &[u64]) -> Vec<PeerProgress> {
         let peer = |(id, round_trip_ms): (u64, &u64)| PeerProgress {
-            id,
-            match_index: 9,
-            active: true,
-            snapshot: false,
-            impairment: None,
-            lags: false,
-            reaches_leader: true,
-            witness: false,
-            keeps_up: true,
             round_trip_ms: Some(*round_trip_ms),
+            ..PeerProgress::healthy(id, 9)
         };
         (1..).zip(round_trips_ms).map(peer).collect()
     }

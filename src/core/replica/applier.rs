@@ -113,42 +113,16 @@ impl Applier {
 mod tests {
     use super::*;
     use crate::kv_store::MemoryStore;
-    use crate::state::command::{Body, Command, EntryPayload, MemberRecord, Put};
-    use prost::Message as _;
+    use crate::testing::fixtures::{entry_of, put_of, single_member};
     use std::sync::Arc;
 
     fn puts(index: u64, numbers: std::ops::Range<u64>) -> Entry {
-        let put = |seq: u64| Command {
-            seq,
-            body: Some(Body::Put(Put {
-                key: seq.to_string().into(),
-                ..Put::default()
-            })),
-            ..Command::default()
-        };
-        let payload = EntryPayload {
-            feature_level: 1,
-            member: 1,
-            boot: 1,
-            low_water: numbers.start,
-            commands: numbers.map(put).collect(),
-        };
-        Entry {
-            index,
-            term: 1,
-            data: payload.encode_to_vec().into(),
-            ..Entry::default()
-        }
+        entry_of(index, numbers.start, numbers.map(|seq| put_of(seq.to_string())))
     }
 
     #[test]
     fn batch_ends_after_the_entry_that_fills_it() {
-        let mut state = State::open(Arc::new(MemoryStore::new())).unwrap();
-        let member = MemberRecord {
-            id: 1,
-            ..MemberRecord::default()
-        };
-        state.bootstrap(1, &[member]).unwrap();
+        let state = single_member(Arc::new(MemoryStore::new())).unwrap();
         let next = state.applied().index + 1;
         let mut applier = Applier::new(state, 1, 1);
         let many = MAX_BATCH_RECORDS as u64 / 2;

@@ -74,16 +74,9 @@ mod tests {
 
     fn peer(match_index: u64, lags: bool) -> [PeerProgress; 1] {
         [PeerProgress {
-            id: 2,
-            match_index,
             active: false,
-            snapshot: false,
             lags,
-            reaches_leader: true,
-            impairment: None,
-            witness: false,
-            keeps_up: true,
-            round_trip_ms: None,
+            ..PeerProgress::healthy(2, match_index)
         }]
     }
 

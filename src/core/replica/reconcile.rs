@@ -185,16 +185,8 @@ mod tests {
     #[test]
     fn diverged_leader_transfers_to_the_most_current_sound_voter() {
         let peer = |id, match_index, active| PeerProgress {
-            id,
-            lags: false,
-            match_index,
             active,
-            snapshot: false,
-            reaches_leader: true,
-            impairment: None,
-            witness: false,
-            keeps_up: true,
-            round_trip_ms: None,
+            ..PeerProgress::healthy(id, match_index)
         };
         let peers = [
             peer(2, 9, true),
@@ -224,16 +216,8 @@ mod tests {
 
     fn learner_at(match_index: u64) -> [PeerProgress; 1] {
         [PeerProgress {
-            id: 4,
-            match_index,
             lags: match_index < 1990,
-            active: true,
-            snapshot: false,
-            reaches_leader: true,
-            impairment: None,
-            witness: false,
-            keeps_up: true,
-            round_trip_ms: None,
+            ..PeerProgress::healthy(4, match_index)
         }]
     }
 
@@ -302,18 +286,7 @@ mod tests {
         let (view, mut members) = replacing();
         members[3].replaces = 1;
         let mut peers = learner_at(2000).to_vec();
-        peers.extend([2, 3].map(|id| PeerProgress {
-            id,
-            lags: false,
-            match_index: 1990 + id,
-            active: true,
-            snapshot: false,
-            reaches_leader: true,
-            impairment: None,
-            witness: false,
-            keeps_up: true,
-            round_trip_ms: None,
-        }));
+        peers.extend([2, 3].map(|id| PeerProgress::healthy(id, 1990 + id)));
         let mut reconciler = Reconciler::default();
         let done = (0..CHECKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &peers, &members));
         assert_eq!(done, Some(Step::TransferLeader(3)), "the most up-to-date peer");
@@ -322,16 +295,9 @@ mod tests {
     #[test]
     fn empty_learner_is_not_caught_up_with_a_short_log() {
         let peer = |match_index, active, snapshot| PeerProgress {
-            id: 2,
-            lags: false,
-            match_index,
             active,
             snapshot,
-            reaches_leader: true,
-            impairment: None,
-            witness: false,
-            keeps_up: true,
-            round_trip_ms: None,
+            ..PeerProgress::healthy(2, match_index)
         };
         assert_eq!(check_learner(&[peer(0, true, false)], 2), Err(Unfit::Behind));
         assert_eq!(check_learner(&[peer(5, false, false)], 2), Err(Unfit::Silent));

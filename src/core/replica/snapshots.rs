@@ -404,15 +404,14 @@ impl<F> Replica<F> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::{self, Consensus, LogImage};
+    use crate::consensus::{self};
     use crate::kv_store::MemoryStore;
     use crate::replica::reconcile::conf_change;
     use crate::replica::{Advertised, AdvertisedInfo, ApplyProgress, Event};
+    use crate::state::State;
     use crate::state::auth::command::AuthCommand;
     use crate::state::command::{Body, Command, EntryPayload, MemberRecord, MembershipChange};
-    use crate::state::{self, State};
-    use crate::wal::Recovered;
-    use raft::eraftpb::{ConfState, Entry, EntryType, HardState};
+    use raft::eraftpb::{ConfState, Entry, EntryType};
     use std::sync::Arc;
 
     fn conf_state() -> ConfState {
@@ -421,24 +420,6 @@ mod tests {
 
     /// Member 1 of two, with an empty log.
     fn follower() -> Replica<&'static str> {
-        let start = LogStart { index: 1, term: 1 };
-        let image = LogImage {
-            recovered: Recovered {
-                hard_state: HardState {
-                    term: 1,
-                    commit: 1,
-                    ..HardState::default()
-                },
-                start,
-                last_index: 1,
-            },
-            ..LogImage::default()
-        };
-        let applied = state::LogPosition {
-            index: 1,
-            term: 1,
-            conf_state: conf_state(),
-        };
         let options = consensus::Options {
             id: 1,
             boot: 1,
@@ -452,8 +433,7 @@ mod tests {
             seed: 1,
             witness: false,
         };
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let core = Consensus::start(options, image, applied, 0, &logger).unwrap();
+        let core = consensus::fuzzing::bootstrapped(options, conf_state()).unwrap();
         let options = Options {
             id: 1,
             boot: 1,

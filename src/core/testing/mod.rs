@@ -3,5 +3,6 @@
 #[macro_use]
 pub mod mutants;
 
+pub mod fixtures;
 pub mod link;
 pub mod random;

@@ -85,8 +85,8 @@ mod tests {
     use super::*;
     use crate::store::{self, StoreBackend};
     use metcd_core::kv_store::{KvStore, MemoryStore};
-    use metcd_core::state::command::{Body, Command, Compact, EntryPayload, MemberRecord, Put};
-    use prost::Message as _;
+    use metcd_core::state::command::{Body, Compact, Put};
+    use metcd_core::testing::fixtures::{entry_of, single_member};
     use std::sync::Arc;
 
     /// Replays one entry for each list of commands. Returns the size of the store after each batch.
@@ -96,34 +96,12 @@ mod tests {
 
     /// Also returns whether garbage remains.
     fn replay_into(store: Arc<dyn KvStore>, spare_disk_bytes: u64, lists: impl IntoIterator<Item = Vec<Body>>) -> (Vec<u64>, bool) {
-        let mut state = State::open(store.clone()).unwrap();
-        let member = MemberRecord {
-            id: 1,
-            ..MemberRecord::default()
-        };
-        state.bootstrap(1, &[member]).unwrap();
+        let mut state = single_member(store.clone()).unwrap();
         let mut next_seq = 1;
         let entries = Vec::from_iter((2..).zip(lists).map(|(index, bodies)| {
-            let commands = Vec::from_iter((next_seq..).zip(bodies).map(|(seq, body)| Command {
-                seq,
-                body: Some(body),
-                ..Command::default()
-            }));
-            let low_water = next_seq;
-            next_seq += commands.len() as u64;
-            let payload = EntryPayload {
-                feature_level: 1,
-                member: 1,
-                boot: 1,
-                low_water,
-                commands,
-            };
-            Entry {
-                index,
-                term: 1,
-                data: payload.encode_to_vec().into(),
-                ..Entry::default()
-            }
+            let first_seq = next_seq;
+            next_seq += bodies.len() as u64;
+            entry_of(index, first_seq, bodies)
         }));
         let mut sizes = Vec::new();
         replay_within(&mut state, &entries, spare_disk_bytes, &mut |_| sizes.push(store.bytes())).unwrap();

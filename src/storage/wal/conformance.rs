@@ -190,6 +190,14 @@ impl Model {
         };
     }
 
+    /// Opens the log, and checks that it has recovered the expected contents.
+    fn reopen(&self, place: &Fixture) -> Box<dyn Wal> {
+        let wal = (place.open)().unwrap();
+        self.check_recovered(wal.as_ref());
+        self.check_entries(wal.as_ref());
+        wal
+    }
+
     fn check_recovered(&self, wal: &dyn Wal) {
         let found = wal.recovered();
         assert_eq!(
@@ -219,9 +227,7 @@ fn an_empty_log_recovers_to_nothing(place: &mut Fixture) {
 fn appended_entries_survive_close_and_kill(place: &mut Fixture) {
     let mut model = Model::default();
     for round in 0..4 {
-        let mut wal = (place.open)().unwrap();
-        model.check_recovered(wal.as_ref());
-        model.check_entries(wal.as_ref());
+        let mut wal = model.reopen(place);
         for step in 0..5 {
             let last = model.last();
             model.append(wal.as_mut(), &batch(entries(last + 1, last + 1 + step, round + 1)));
@@ -247,9 +253,7 @@ fn rule_10_appending_inside_the_log_replaces_its_end(place: &mut Fixture) {
     model.append(wal.as_mut(), &batch(entries(2, 4, 3)));
     model.check_entries(wal.as_ref());
     drop(wal);
-    let wal = (place.open)().unwrap();
-    model.check_recovered(wal.as_ref());
-    model.check_entries(wal.as_ref());
+    model.reopen(place);
 }
 
 fn hard_state_is_recovered_with_its_batch(place: &mut Fixture) {
@@ -270,9 +274,7 @@ fn hard_state_is_recovered_with_its_batch(place: &mut Fixture) {
         },
     );
     drop(wal);
-    let wal = (place.open)().unwrap();
-    model.check_recovered(wal.as_ref());
-    model.check_entries(wal.as_ref());
+    model.reopen(place);
 }
 
 fn reading_stops_at_the_size_and_gives_at_least_one(place: &mut Fixture) {
@@ -301,9 +303,7 @@ fn compaction_and_reset_survive_reopening(place: &mut Fixture) {
     model.check_entries(wal.as_ref());
     wal.compact(LogStart { index: 10, term: 1 }).unwrap();
     drop(wal);
-    let mut wal = (place.open)().unwrap();
-    model.check_recovered(wal.as_ref());
-    model.check_entries(wal.as_ref());
+    let mut wal = model.reopen(place);
     model.compact(wal.as_mut(), 600);
     model.append(wal.as_mut(), &batch(entries(601, 605, 2)));
     model.check_entries(wal.as_ref());
@@ -313,9 +313,7 @@ fn compaction_and_reset_survive_reopening(place: &mut Fixture) {
         model.append(wal.as_mut(), &batch(entries(start.index + 1, start.index + 3, start.term)));
         model.check_entries(wal.as_ref());
         drop(wal);
-        wal = (place.open)().unwrap();
-        model.check_recovered(wal.as_ref());
-        model.check_entries(wal.as_ref());
+        wal = model.reopen(place);
     }
     wal.compact(LogStart { index: 2000, term: 11 }).unwrap();
     drop(wal);
@@ -347,9 +345,7 @@ fn a_reset_to_below_a_compaction_keeps_its_new_entries(place: &mut Fixture) {
         model.check_entries(wal.as_ref());
     }
     drop(wal);
-    let wal = (place.open)().unwrap();
-    model.check_recovered(wal.as_ref());
-    model.check_entries(wal.as_ref());
+    model.reopen(place);
 }
 
 fn large_entries_and_batches_round_trip(place: &mut Fixture) {
@@ -364,9 +360,7 @@ fn large_entries_and_batches_round_trip(place: &mut Fixture) {
     model.append(wal.as_mut(), &batch(vec![entry(5, 2, 4096 - 32)]));
     model.check_entries(wal.as_ref());
     drop(wal);
-    let mut wal = (place.open)().unwrap();
-    model.check_recovered(wal.as_ref());
-    model.check_entries(wal.as_ref());
+    let mut wal = model.reopen(place);
     model.append(wal.as_mut(), &batch(vec![entry(3, 3, 10)]));
     drop(wal);
     model.check_entries((place.open)().unwrap().as_ref());
@@ -394,9 +388,7 @@ fn a_random_history_matches_the_model(place: &mut Fixture) {
         }
         model.check_entries(wal.as_ref());
         drop(wal);
-        let wal = (place.open)().unwrap();
-        model.check_recovered(wal.as_ref());
-        model.check_entries(wal.as_ref());
+        model.reopen(place);
     }
 }
 

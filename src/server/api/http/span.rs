@@ -65,41 +65,16 @@ mod tests {
     #[test]
     fn prefixes_and_ranges_with_either_end_open() {
         assert_eq!(span("").unwrap(), None);
-        assert_eq!(
-            span("prefix=").unwrap(),
-            Some(KeySpan {
-                start: "".into(),
-                end: None
-            })
-        );
-        assert_eq!(
-            span("prefix=a/").unwrap(),
-            Some(KeySpan {
-                start: "a/".into(),
-                end: Some("a0".into())
-            })
-        );
-        assert_eq!(
-            span("start=b").unwrap(),
-            Some(KeySpan {
-                start: "b".into(),
-                end: None
-            })
-        );
-        assert_eq!(
-            span("end=b").unwrap(),
-            Some(KeySpan {
-                start: "".into(),
-                end: Some("b".into())
-            })
-        );
-        assert_eq!(
-            span("start=a&end=b").unwrap(),
-            Some(KeySpan {
-                start: "a".into(),
-                end: Some("b".into())
-            })
-        );
+        for (query, start, end) in [
+            ("prefix=", "", None),
+            ("prefix=a/", "a/", Some("a0")),
+            ("start=b", "b", None),
+            ("end=b", "", Some("b")),
+            ("start=a&end=b", "a", Some("b")),
+        ] {
+            let (start, end) = (start.into(), end.map(Into::into));
+            assert_eq!(span(query).unwrap(), Some(KeySpan { start, end }), "{query}");
+        }
     }
 
     #[test]

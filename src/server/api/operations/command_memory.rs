@@ -224,39 +224,13 @@ fn bytes_of_range(reader: &StateReader, delete: &DeleteRange) -> u64 {
 mod tests {
     use super::*;
     use metcd_core::kv_store::MemoryStore;
-    use metcd_core::state::State;
-    use metcd_core::state::command::{Command, EntryPayload, KeySpan, MemberRecord, Put};
-    use prost::Message as _;
+    use metcd_core::state::command::KeySpan;
+    use metcd_core::testing::fixtures::{entry_of, put_of, single_member};
 
     #[test]
     fn sample_of_a_list_without_values_is_short_and_gives_the_same_selection() {
-        let mut state = State::open(Arc::new(MemoryStore::new())).unwrap();
-        let member = MemberRecord {
-            id: 1,
-            ..MemberRecord::default()
-        };
-        state.bootstrap(1, &[member]).unwrap();
-        let put = |seq: u64| Command {
-            seq,
-            body: Some(Body::Put(Put {
-                key: format!("{seq:0100}").into(),
-                ..Put::default()
-            })),
-            ..Command::default()
-        };
-        let payload = EntryPayload {
-            feature_level: 1,
-            member: 1,
-            boot: 1,
-            low_water: 1,
-            commands: (1..=2000).map(put).collect(),
-        };
-        let entry = raft::eraftpb::Entry {
-            index: 2,
-            term: 1,
-            data: payload.encode_to_vec().into(),
-            ..Default::default()
-        };
+        let mut state = single_member(Arc::new(MemoryStore::new())).unwrap();
+        let entry = entry_of(2, 1, (1..=2000).map(|seq| put_of(format!("{seq:0100}"))));
         state.apply(&[entry]).unwrap();
         let mut range = RangeQuery {
             limit: 100_000,

@@ -262,37 +262,15 @@ mod tests {
     use super::*;
     use metcd_core::kv_store::{MemoryStore, StoreError};
     use metcd_core::state::State;
-    use metcd_core::state::command::{Body, Command, EntryPayload, KeySpan, MemberRecord, Put, Stamp};
+    use metcd_core::state::command::{KeySpan, Stamp};
     use metcd_core::state::listing::KeptKeys;
-    use prost::Message as _;
-    use raft::eraftpb::Entry;
+    use metcd_core::testing::fixtures::{entry_of, put_of, single_member};
     use std::time::Duration;
 
     fn state_with(keys: u64) -> State {
-        let mut state = State::open(Arc::new(MemoryStore::new())).unwrap();
-        let member = MemberRecord {
-            id: 1,
-            ..MemberRecord::default()
-        };
-        state.bootstrap(1, &[member]).unwrap();
-        let put = |seq| Command {
-            seq,
-            body: Some(Body::Put(Put {
-                key: format!("key/{seq:04}").into(),
-                ..Put::default()
-            })),
-            ..Command::default()
-        };
-        let payload = EntryPayload {
-            member: 1,
-            boot: 1,
-            low_water: 1,
-            commands: (1..=keys).map(put).collect(),
-            feature_level: 1,
-        };
-        let mut entry = Entry::default();
-        (entry.index, entry.term) = (2, 1);
-        (entry.data, entry.context) = (payload.encode_to_vec().into(), Stamp(1).encode());
+        let mut state = single_member(Arc::new(MemoryStore::new())).unwrap();
+        let mut entry = entry_of(2, 1, (1..=keys).map(|seq| put_of(format!("key/{seq:04}"))));
+        entry.context = Stamp(1).encode();
         state.apply(&[entry]).unwrap();
         assert_eq!(state.reader().range(&all()).unwrap().count, keys);
         state

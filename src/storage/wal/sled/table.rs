@@ -332,6 +332,13 @@ mod tests {
         indices.map(entry).collect()
     }
 
+    fn batch(entries: &[Entry]) -> WalBatch {
+        WalBatch {
+            entries: entries.to_vec(),
+            hard_state: None,
+        }
+    }
+
     fn segments(dir: &Path) -> usize {
         std::fs::read_dir(dir.join("segments")).unwrap().count()
     }
@@ -343,11 +350,7 @@ mod tests {
         let expected = [entries(1..=2, 20), entries(3..=60, 1_000_000)].concat();
         let mut log = wal::open(WalEngine::Sled, &dir, false).unwrap();
         for entry in &expected {
-            let batch = WalBatch {
-                entries: vec![entry.clone()],
-                hard_state: None,
-            };
-            log.append(&batch).unwrap();
+            log.append(&batch(std::slice::from_ref(entry))).unwrap();
         }
         assert_eq!(log.entries(1, 61, u64::MAX).unwrap(), expected, "while the checkpointer is writing");
         drop(log);
@@ -448,11 +451,7 @@ mod tests {
         let dir = place.path().join("log");
         let expected = entries(1..=5, 9_000);
         let mut log = wal::open(WalEngine::Sled, &dir, false).unwrap();
-        log.append(&WalBatch {
-            entries: expected.clone(),
-            hard_state: None,
-        })
-        .unwrap();
+        log.append(&batch(&expected)).unwrap();
         drop(log);
         let table = Table::open(&dir, 1 << 20, false).unwrap();
         let mut records = Vec::new();
@@ -490,12 +489,8 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let (dir, expected) = (place.path().join("log"), entries(1..=40, 200));
         let reopen_and_append = |entries: &[Entry]| {
-            let batch = WalBatch {
-                entries: entries.to_vec(),
-                hard_state: None,
-            };
             let mut log = wal::open(WalEngine::Sled, &dir, false).unwrap();
-            log.append(&batch).unwrap();
+            log.append(&batch(entries)).unwrap();
             log.close().unwrap();
         };
         reopen_and_append(&expected[..20]);

@@ -135,13 +135,7 @@ mod tests {
     use std::time::Duration;
 
     fn state() -> State {
-        let mut state = State::open(Arc::new(MemoryStore::new())).unwrap();
-        let member = metcd_core::state::command::MemberRecord {
-            id: 1,
-            ..Default::default()
-        };
-        state.bootstrap(1, &[member]).unwrap();
-        state
+        metcd_core::testing::fixtures::single_member(Arc::new(MemoryStore::new())).unwrap()
     }
 
     #[tokio::test]

@@ -332,14 +332,8 @@ fn every_combination_of_directory_settings_and_responses_keeps_the_invariants() 
                 fingerprint: BACKUP,
                 members: config.cluster.members.clone(),
             });
-            let own = Own {
-                etcd_peers: &[],
-                config: &config,
-                id: Some(1),
-                incarnation: INCARNATION,
-                directory: &Unbound { restored, votes: None },
-                etcd: None,
-            };
+            let directory = Unbound { restored, votes: None };
+            let own = first_member(&config, &directory);
             let listed = if own.expected_urls().is_empty() { &kinds[..1] } else { &kinds[..] };
             for (position, &second) in listed.iter().enumerate() {
                 for &third in &listed[position..] {
@@ -373,14 +367,8 @@ fn every_combination_of_directory_settings_and_responses_keeps_the_invariants() 
 #[test]
 fn unused_id_is_taken_only_from_a_current_member_table() {
     let config = config(Setup::Listed, false);
-    let own = Own {
-        etcd: None,
-        etcd_peers: &[],
-        config: &config,
-        id: Some(1),
-        incarnation: INCARNATION,
-        directory: &Unbound::default(),
-    };
+    let directory = Unbound::default();
+    let own = first_member(&config, &directory);
     let replaying = Kind::Member {
         has_fingerprint: true,
         record: Record::Unused,

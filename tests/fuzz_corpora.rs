@@ -4,6 +4,7 @@
 #![allow(clippy::print_stdout, reason = "prints the input on which a target panics")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "most kinds of message carry nothing")]
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command as Program;
@@ -114,21 +115,22 @@ fn fuzz_lock_file_lists_every_dependency() {
         let text = fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         text.parse().unwrap_or_else(|e| panic!("{}: {e}", path.display()))
     };
-    let (manifest, lock) = (read("Cargo.toml"), read("fuzz/Cargo.lock"));
-    let mut wanted: Vec<&str> = Vec::new();
-    for (name, dependency) in manifest["dependencies"].as_table().unwrap() {
-        if dependency.get("optional").is_none() {
-            wanted.push(name);
-        }
+    let lock = read("fuzz/Cargo.lock");
+    for directory in [".", "src/core", "src/storage", "src/server"] {
+        let manifest = read(&format!("{directory}/Cargo.toml"));
+        let required = manifest["dependencies"]
+            .as_table()
+            .unwrap()
+            .iter()
+            .filter(|(_, dependency)| dependency.get("optional").is_none());
+        let wanted = BTreeSet::from_iter(required.map(|(name, _)| name.as_str()));
+        let mut packages = lock["package"].as_array().unwrap().iter();
+        let own = packages.find(|package| package["name"] == manifest["package"]["name"]).unwrap();
+        // A name is followed by its version if several versions are locked.
+        let dependencies = own["dependencies"].as_array().unwrap().iter();
+        let locked = BTreeSet::from_iter(dependencies.filter_map(|name| name.as_str()?.split(' ').next()));
+        assert_eq!(locked, wanted, "run: cargo update --workspace --manifest-path fuzz/Cargo.toml");
     }
-    let packages = lock["package"].as_array().unwrap();
-    let own = packages.iter().find(|package| package["name"].as_str() == Some("metcd")).unwrap();
-    // A name is followed by its version if several versions are locked.
-    let dependencies = own["dependencies"].as_array().unwrap().iter();
-    let mut locked: Vec<&str> = dependencies.filter_map(|name| name.as_str()?.split(' ').next()).collect();
-    wanted.sort_unstable();
-    locked.sort_unstable();
-    assert_eq!(locked, wanted, "run: cargo update --workspace --manifest-path fuzz/Cargo.toml");
 }
 
 /// Default number of mutations per input. `FUZZ_MUTATIONS` overrides it.

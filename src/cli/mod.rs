@@ -127,17 +127,14 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         serve::end_process(report(etcd::run(args)));
     }
     let command = command();
-    let parsed = usage::read(&command, &args).and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
-    let served = matches!(&parsed, Ok((cli, _)) if matches!(cli.command, Command::Serve(_) | Command::Witness(_)));
+    let parsed = usage::read(&command, &args).and_then(|matches| Cli::from_arg_matches(&matches));
+    let served = matches!(&parsed, Ok(cli) if matches!(cli.command, Command::Serve(_) | Command::Witness(_)));
     let result = match parsed {
-        Ok((mut cli, matches)) => {
+        Ok(mut cli) => {
             if let Command::Client(client::ClientCommand::Put(put)) = &mut cli.command {
                 put.detect_literal(&args);
             }
-            let result = run(&cli).map_err(|error| match io::paths::meant_by_at_sign(&matches) {
-                Some(name) => error.map_message(|message| format!("{message}. Omit the @: write {name}")),
-                None => error,
-            });
+            let result = run(&cli).map_err(|error| io::paths::explain_at_sign(error, &args));
             if let (Command::Client(_), Err(error)) = (&cli.command, &result) {
                 error.say_in_steps();
                 return ExitCode::from(error.exit_code());

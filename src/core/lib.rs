@@ -9,7 +9,7 @@
 //! | [`state`] | The state machine (step 4): commands, their execution, keys and history, users, leases, watches, reads |
 //! | [`kv_store`] | The trait `KvStore` below it, and the memory store |
 //! | [`resources`] | The rules for memory and disk space |
-//! | [`testing`] | Injected bugs, a simulated link and seeded randomness |
+//! | [`testing`] | Injected bugs, a simulated link, fixtures and seeded randomness |
 
 // Set here instead of in Cargo.toml, so that tests can use `unwrap` and `expect`.
 #![cfg_attr(not(test), warn(clippy::expect_used, clippy::unwrap_used, unreachable_pub))]

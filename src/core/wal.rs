@@ -88,7 +88,6 @@ pub trait Wal: Send {
 
 /// Error opening, reading or writing the log.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum WalError {
     /// An I/O operation failed. Poisons the log.
     #[error("wal: {what}: {source}")]

@@ -111,7 +111,10 @@ fn each_crate_lists_its_modules() {
         assert!(include_str!("../../ARCHITECTURE.md").contains(&format!("\n├─ {name}/ ")), "{name}");
         let text = std::fs::read_to_string(source().join(name).join("lib.rs")).unwrap();
         for module in text.lines().filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';')) {
-            assert!(module == "fuzzing" || text.contains(&format!("//! | [`{module}`] |")), "{name}: {module}");
+            assert!(
+                module == "fuzzing" || text.contains(&format!("//! | [`{module}`] |")),
+                "{name}: {module}"
+            );
         }
     }
 }
@@ -190,7 +193,9 @@ fn imports_of(directory: &str) -> impl Iterator<Item = (&'static str, &'static s
         .iter()
         .filter(move |(file, _)| file.starts_with(directory) && !file.ends_with("lib.rs"));
     assert!(files.clone().next().is_some(), "{directory} has no files");
-    files.flat_map(|(file, imported)| imported.iter().map(|imported| (*file, *imported)))
+    files
+        .flat_map(|(file, imported)| imported.iter().map(|imported| (*file, *imported)))
+        .filter(|(_, imported)| !imported.ends_with("lib.rs"))
 }
 
 #[test]

@@ -113,12 +113,11 @@ impl Clients {
             while let Some(ended) = self.tasks.try_join_next() {
                 ended.unwrap();
             }
-            let reached = self
-                .rounds
+
+            self.rounds
                 .iter()
                 .zip(&goals)
-                .all(|((_, rounds), goal)| rounds.load(Ordering::Relaxed) >= *goal);
-            reached
+                .all(|((_, rounds), goal)| rounds.load(Ordering::Relaxed) >= *goal)
         })
         .await;
     }

@@ -324,7 +324,7 @@ async fn members_with_etcds_flags_are_upgraded_and_rolled_back() {
 
 /// Checks that both data members have all writes of the load, and deletes these keys for the next load.
 async fn end_and_verify(cluster: &Cluster, load: Load) {
-    assert_load_is_stored(&cluster, &[1, 2], load.end().await).await;
+    assert_load_is_stored(cluster, &[1, 2], load.end().await).await;
     let (status, response) = cluster.delete(1, "/v1/kv?prefix=load/").await;
     assert_eq!(status, 200, "{response}");
 }

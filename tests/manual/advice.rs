@@ -48,7 +48,11 @@ fn each_message_with_destructive_advice_is_listed() {
 
 #[test]
 fn each_listed_test_exists() {
-    let tests: String = files("tests", "rs").iter().map(read).collect();
+    let tests: String = ["tests", "src"]
+        .into_iter()
+        .flat_map(|top| files(top, "rs"))
+        .map(|file| read(&file))
+        .collect();
     for row in Page::open(LIST).rows("Message") {
         for name in code_spans(&row[1]) {
             assert!(tests.contains(&format!("fn {name}(")), "{LIST}: {name}");

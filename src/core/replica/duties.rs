@@ -168,7 +168,7 @@ impl<F> Replica<F> {
             return;
         }
         let (own, advertised) = (&self.options.own, &self.options.advertised);
-        // A sole voter can change its peer URL directly, because a wrong URL cannot cost votes. See `server::addresses` for other cases.
+        // A sole voter can change its peer URL directly, because a wrong URL cannot cost votes. See `startup::addresses` for other cases.
         let is_alone = view.voters == [self.options.id];
         let own_peer_url = own.peer_url.as_deref().unwrap_or_default();
         let peer_url = is_alone.then(|| advertised.new_peer_url(&record.peer_url, own_peer_url));

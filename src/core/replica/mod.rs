@@ -2,7 +2,7 @@
 //!
 //! The replica makes all decisions of a member: the order of effects, snapshot transfer, log compaction, periodic maintenance ([`duties`]),
 //! leader requests and membership changes ([`membership`]). It uses no threads, channels, clocks or disks.
-//! [`metcd_server::raft_loop`] executes the jobs on threads and tasks, and the simulation (`tests/sim`) executes them on simulated
+//! `metcd_server::raft_loop` executes the jobs on threads and tasks, and the simulation (`tests/sim`) executes them on simulated
 //! machines.
 //!
 //! *Invariants*

@@ -3,7 +3,7 @@
 //!
 //! The apply thread owns [`State`]. [`StateReader`] is a cheap, shared read handle.
 //!
-//! The groups, lowest layer first. `tests/architecture.rs` lists the few imports from a higher layer.
+//! The groups, lowest layer first. `tests/architecture/main.rs` lists the few imports from a higher layer.
 //! - [`work`]: a counter for the tests of costs
 //! - `error`: local failures
 //! - `log`: [commands](command), their [`facts`], [feature levels](level) and [results](outcome)
@@ -385,7 +385,7 @@ impl State {
         }
     }
 
-    /// Returns a consistent view at the applied index in O(1). [`metcd_storage::snapshot`] reads it on another thread.
+    /// Returns a consistent view at the applied index in O(1). `metcd_storage::snapshot` reads it on another thread.
     pub fn snapshot_view(&self) -> SnapshotView {
         // The snapshot includes all history after the compacted revision. Only this thread compacts, so the pin cannot race.
         let revision = self.core.meta.compacted_revision;

@@ -118,7 +118,7 @@ mod tests {
     use std::path::Path;
 
     fn check(path: &Path) {
-        if path.is_dir() {
+        if path.is_dir() && !path.ends_with("tests") {
             return path.read_dir().unwrap().for_each(|entry| check(&entry.unwrap().path()));
         }
         if path.extension().is_none_or(|extension| extension != "rs") || path.ends_with("tests.rs") {

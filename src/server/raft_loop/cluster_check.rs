@@ -1,4 +1,4 @@
-//! The result of comparing the cluster of this member with its configuration. `server::cluster_check` computes it.
+//! The result of comparing the cluster of this member with its configuration. `startup::cluster_check` computes it.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;

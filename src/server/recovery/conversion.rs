@@ -1,4 +1,4 @@
-//! Takes over a data directory of etcd in place. `server::first_start` decides whose log becomes the state of the cluster.
+//! Takes over a data directory of etcd in place. `startup::first_start` decides whose log becomes the state of the cluster.
 
 use std::path::Path;
 

@@ -7,7 +7,7 @@
 //! - [`force_new_cluster`] creates a new cluster from the state and the log of one member after quorum loss.
 //! - [`convert`] and [`revert()`] change the owner of a directory between etcd and metcd, and [`keep_only_member`] is etcd's recovery.
 //!
-//! [`reconcile`] is PURE, and the simulation also uses it.
+//! `metcd_storage::replay::reconcile` is PURE, and the simulation also uses it.
 
 mod conversion;
 mod forced;

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A file is verified completely before any write.
-//! - A restore leaves the directory unbound. Its first start decides whether the cluster is created (`server::first_start`).
+//! - A restore leaves the directory unbound. Its first start decides whether the cluster is created (`startup::first_start`).
 //! - The fingerprint is derived from the file and the member list, so members can be restored independently.
 //! - The snapshot is durable before the identity is set. After a crash in between, the restore can be repeated.
 //! - The revision jumps to [`first_revision`] and all history is compacted, so revisions of the old cluster and of earlier restores are invalid.

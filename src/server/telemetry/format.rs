@@ -49,7 +49,7 @@ where
     }
 }
 
-/// `{"level":"info","ts":…,"caller":"server/mod.rs:1","msg":…,"node":"node1",…}`, as etcd's logger zap writes it.
+/// `{"level":"info","ts":…,"caller":"startup/mod.rs:1","msg":…,"node":"node1",…}`, as etcd's logger zap writes it.
 pub(crate) struct ZapLines {
     /// The member name.
     pub node: NodeName,

@@ -60,15 +60,14 @@ fn full_table_does_not_prevent_account_changes() {
 #[test]
 fn response_reports_a_key_without_effect() {
     let guarded = Guarded::start();
-    let invalid = "k".repeat(65);
-    for (key, request, body) in [
-        ("k", "POST /v1/auth/tokens", "{}"),
-        ("k", "PATCH /members/1", r#"{"name":"renamed"}"#),
-        ("k", "POST /v3/kv/put", r#"{"key":"YQ=="}"#),
-        ("k", "GET /a", ""),
-        (invalid.as_str(), "PUT /v1/auth/roles/r", "{}"),
+    assert_eq!(guarded.keyed(&"k".repeat(65), "PUT /v1/auth/roles/r", "{}").status, 400);
+    for (request, body) in [
+        ("POST /v1/auth/tokens", "{}"),
+        ("PATCH /members/1", r#"{"name":"renamed"}"#),
+        ("POST /v3/kv/put", r#"{"key":"YQ=="}"#),
+        ("GET /a", ""),
     ] {
-        let response = guarded.keyed(key, request, body);
+        let response = guarded.keyed("k", request, body);
         assert!(
             response.status < 300 && response.header("idempotency-key-ignored") == "true",
             "{request}: {response:?}"

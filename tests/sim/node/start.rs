@@ -103,7 +103,7 @@ impl Process {
         oracle.note_synced(machine.member, &held);
         oracle.note_conf(applied.index, &applied.conf_state);
         let serve_from = log.hard_state.commit.max(applied.index).min(log.last_index);
-        // The upper bits hold the boot count, see `datadir::boot`.
+        // The upper bits hold the boot count, see `replica::boot`.
         let boot = machine.boot << 16;
         let options = consensus::Options {
             id: machine.member,

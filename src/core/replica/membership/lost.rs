@@ -134,7 +134,7 @@ fn plan(new: &NewMember, members: &[MemberRecord], voters: &[u64]) -> Result<Pla
     }))
 }
 
-/// Peer URLs must be unique, so a successor at the same address differs by a trailing slash. `server::addresses` removes it later.
+/// Peer URLs must be unique, so a successor at the same address differs by a trailing slash. `startup::addresses` removes it later.
 fn unique_url(url: &str, members: &[MemberRecord]) -> String {
     match members.iter().any(|member| member.peer_url == url) {
         true => format!("{url}/"),

@@ -6,7 +6,7 @@
 //!   upgraded, older members can apply every entry and a rollback is possible.
 //! - The effect of a command may depend on the cluster's level, but never on the build. A replayed entry therefore keeps its meaning.
 //! - Snapshots and data directories have the level of their state. A build rejects levels above its own.
-//! - A decision uses the constant of its feature, never a numbered level above [`FIRST`] (`tests/architecture.rs`).
+//! - A decision uses the constant of its feature, never a numbered level above [`FIRST`] (`tests/architecture/main.rs`).
 
 use prost::Message;
 

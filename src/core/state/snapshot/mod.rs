@@ -1,4 +1,4 @@
-//! The state as a sequence of records, for snapshots and restores. [`metcd_storage::snapshot`] defines the file format.
+//! The state as a sequence of records, for snapshots and restores. `metcd_storage::snapshot` defines the file format.
 
 pub(super) mod export;
 pub(super) mod import;

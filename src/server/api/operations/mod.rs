@@ -97,7 +97,7 @@ pub(crate) use crate::raft_loop::{BackupStatus, Histogram, StageTimes, Stages, T
 pub(crate) use crate::transport::{PeerMetrics, StreamMetrics};
 pub(crate) use metcd_core::consensus::Impairment;
 pub(crate) use metcd_core::consensus::{PeerProgress, Role};
-pub(crate) use metcd_core::replica::NewMember;
+pub(crate) use metcd_core::replica::{MAX_MEMBER_ID, NewMember};
 pub(crate) use metcd_core::state::auth::command::{
     AuthChange, DeleteNamed, Permission, PermissionType as KeyAccess, PutRole, PutUser, RoleNames,
 };

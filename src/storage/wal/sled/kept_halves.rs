@@ -213,7 +213,7 @@ impl Spare {
         let name = RemovedOnDrop(path);
         fallocate(File::create_new(&name.0)?, FallocateFlags::empty(), 0, options.half_bytes)?;
         let file = open_half(&name.0, options.sync)?;
-        // The lock tells `server::lost_files` that no other program has replaced the half.
+        // The lock tells `startup::lost_files` that no other program has replaced the half.
         file.try_lock()?;
         Ok(Spare { file, name })
     }

@@ -82,14 +82,20 @@ pub(super) async fn watch(config: Arc<Config>, log_and_snapshots: [PathBuf; 2], 
         let low_disk = shortage(free, space.total, min_free, shared.store.survives_crashes());
         let earlier = std::mem::replace(&mut *shared.resources.low_disk.write(), low_disk.clone());
         match (&low_disk, earlier) {
-            // A compaction cannot help.
-            (Some(reason @ Shortage::DiskSize { .. }), None) => tracing::warn!(free, min_free, "writes fail with 507: {reason}"),
-            (Some(reason), None) => tracing::warn!(
-                free,
-                min_free,
-                "writes fail with 507: {reason}{ETCDS_COMPACTION}{}",
-                copies::in_warning(path)
-            ),
+            (Some(reason), None) => {
+                // A compaction cannot help if the limit exceeds the disk.
+                let compaction = if matches!(reason, Shortage::DiskSize { .. }) {
+                    ""
+                } else {
+                    ETCDS_COMPACTION.text()
+                };
+                tracing::warn!(
+                    free,
+                    min_free,
+                    "writes fail with 507: {reason}{compaction}{}",
+                    copies::in_warning(path)
+                );
+            }
             (None, Some(_)) => tracing::info!("disk space is available again; writes resume"),
             (Some(_), Some(_)) | (None, None) => {}
         }

@@ -131,12 +131,13 @@ async fn the_rust_client_locks_fences_and_observes() {
     let mut observed = async || in_time("a leader", observer.next()).await.unwrap().map(|leader| leader.value);
     assert_eq!(observed().await, None);
     client.put(b"job/result", "data").await.unwrap();
-    // Data has the key of the contender's first lease, and neither blocks it nor is overwritten.
+    // Data that has the key of a contender is not overwritten, and blocks no other contender.
     let mut lock = Lock::prepare(&client, b"job", LONG).await.unwrap();
     let taken = format!("job/{:x}", lock.lease());
     client.put(taken.as_bytes(), "data").await.unwrap();
-    lock.join("".into()).await.unwrap();
-    in_time("the lock", lock.wait_for_turn()).await.unwrap();
+    assert_eq!(lock.join("".into()).await.unwrap_err().code(), Some("precondition_failed"));
+    drop(lock);
+    let lock = in_time("the lock", client.lock(b"job", LONG)).await.unwrap();
     assert!(client.try_lock(b"job", LONG).await.unwrap().is_none());
     lock.release().await.unwrap();
     assert!(client.delete(taken.as_bytes(), Condition::Always).await.unwrap().is_some());

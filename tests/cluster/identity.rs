@@ -164,8 +164,7 @@ async fn single_member_with_a_longer_list_is_blocked_until_a_member_joins() {
     // In the opposite start order, the empty member exits.
     cluster.wipe(2);
     cluster.wipe(3);
-    cluster.node(2).start();
-    assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
+    assert_eq!(cluster.node(2).run_to_exit().await, Some(1));
     cluster.logs(2, "--join CLIENT_URL").await;
 
     for id in [2, 3] {
@@ -189,8 +188,7 @@ async fn join_with_the_directory_of_another_cluster_fails_in_both_start_orders()
     is_blocked(&mut cluster, 2, "remove --join").await;
     standalone(&mut cluster, 1, "v").await;
     assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
-    cluster.node(2).start();
-    assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
+    assert_eq!(cluster.node(2).run_to_exit().await, Some(1));
     let directory = format!("with data directory {}", cluster.node(2).data_dir.display());
     cluster.logs(2, &directory).await;
 
@@ -267,7 +265,7 @@ async fn members_restored_from_different_backups_report_the_cause() {
 
 #[tokio::test]
 async fn two_clusters_cannot_be_merged_by_a_common_member_list() {
-    let mut cluster = Cluster::prepare(Setup::of(4).set("log.level=info,metcd::server=debug")).await;
+    let mut cluster = Cluster::prepare(Setup::of(4).set("log.level=info,metcd_server::startup=debug")).await;
     for pair in [[1, 2], [3, 4]] {
         pair.iter().for_each(|&id| start_with(&mut cluster, id, &pair));
     }
@@ -310,7 +308,7 @@ async fn old_members_do_not_serve_next_to_a_recovered_cluster() {
 
 #[tokio::test]
 async fn recovery_of_one_member_does_not_stop_a_healthy_majority() {
-    let mut cluster = Cluster::start(Setup::of(3).steady().set("log.level=info,metcd::server=debug")).await;
+    let mut cluster = Cluster::start(Setup::of(3).steady().set("log.level=info,metcd_server::startup=debug")).await;
     for id in [2, 3] {
         cluster.logs(id, "cluster check passed").await;
     }

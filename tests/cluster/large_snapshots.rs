@@ -2,9 +2,9 @@
 //! A restore checks the disk space before it writes.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use metcd::snapshot::files;
-use metcd::tls::PeerSecret;
 use metcd_harness::{Cluster, SOON, Setup, SmallDisk, binary, copy_dir, eventually, noise, program};
+use metcd_server::tls::PeerSecret;
+use metcd_storage::snapshot::files;
 use serde_json::Value;
 
 use crate::engines::built;
@@ -28,8 +28,8 @@ async fn member_that_crashes_during_and_after_an_installation_gets_all_values() 
         write_secrets(secret.path(), &[&PeerSecret::random()]);
         let peer_tls = format!("tls.peer.secret_file={}", secret.path().display());
         let setup = Setup::of(3).engines("sled", store).set(&peer_tls);
-        let mut cluster = Cluster::prepare(setup.set("raft.snapshot_entries=10").set("raft.keep_entries=2")).await;
-        cluster.node(3).add_args(&["--set", "node.witness=true"]);
+        let mut cluster = Cluster::prepare(setup.snapshots(10, 2)).await;
+        cluster.node(3).set("node.witness=true");
         cluster.start_all().await;
         cluster.node(2).kill();
         for number in 0..VALUES {

@@ -52,6 +52,7 @@ mod shortages;
 mod standby;
 mod stateful_set;
 mod stores;
+mod support;
 mod trouble;
 mod upgrade;
 mod usage;
@@ -60,4 +61,4 @@ mod wall_clocks;
 mod witness;
 mod wrong_clock;
 
-use metcd::testing::random::Random as Seed;
+use metcd_core::testing::random::Random as Seed;

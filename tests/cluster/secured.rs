@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use metcd::tls::{PeerKeys, PeerSecret};
 use metcd_harness::{Cluster, Node, SOON, Setup, eventually, soon};
+use metcd_server::tls::{PeerKeys, PeerSecret};
 use reqwest::Method;
 use serde_json::json;
 use tokio::net::TcpStream;
@@ -27,7 +27,7 @@ pub async fn restart(cluster: &mut Cluster, load: &Load, id: u64, settings: &[St
     let ended = node.ended(SOON).await;
     assert!(ended.success(), "member {id}: {ended}");
     node.drop_args("--set");
-    settings.iter().for_each(|setting| node.add_args(&["--set", setting]));
+    settings.iter().for_each(|setting| node.set(setting));
     node.start();
     cluster.ready(id).await;
     load.progress(50).await;
@@ -219,6 +219,6 @@ async fn failed_handshakes_and_logins_cause_no_election() {
 
 /// Lets the proxies of a secured cluster terminate peer TLS.
 pub fn peer_tls(secret: &std::path::Path) -> metcd_harness::PeerTls {
-    let keys = metcd::tls::PeerKeys::open(secret).unwrap();
+    let keys = metcd_server::tls::PeerKeys::open(secret).unwrap();
     (keys.server_config().unwrap().into(), keys.client_config().unwrap().into())
 }

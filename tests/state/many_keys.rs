@@ -4,17 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use metcd::config::StoreBackend;
-use metcd::snapshot::{install, write_file};
-use metcd::state::State;
-use metcd::state::command::{Body, Compact, DeleteRange, KeySpan, Txn, TxnOp, TxnOpBody};
-use metcd::state::reader::RangeQuery;
-use metcd::storage::store::open;
+use metcd_core::state::State;
+use metcd_core::state::command::{Body, Compact, DeleteRange, KeySpan, Txn, TxnOpBody};
+use metcd_core::state::reader::RangeQuery;
+use metcd_storage::snapshot::{install, write_file};
+use metcd_storage::store::{StoreBackend, open};
 use proptest::prelude::*;
 use tempfile::TempDir;
 
 use crate::backends::BACKENDS;
-use crate::support::{Node, all_keys, command, delete, payload, put};
+use crate::support::{Node, all_keys, command, delete, delete_at_most, key_range, payload, put, txn_op_of};
 
 /// Keys are two-byte numbers below this limit.
 const NUMBERS: u16 = 4000;
@@ -24,10 +23,7 @@ fn key(number: u16) -> Vec<u8> {
 }
 
 fn span(numbers: &Range<u16>) -> KeySpan {
-    KeySpan {
-        start: key(numbers.start).into(),
-        end: Some(key(numbers.end).into()),
-    }
+    key_range(key(numbers.start), key(numbers.end))
 }
 
 #[derive(Debug, Clone)]
@@ -106,7 +102,7 @@ impl Member {
                 self.model.retain(|number| !numbers.contains(number));
             }
             Step::Txn(number, numbers) => {
-                let of = |body| TxnOp { body: Some(body) };
+                let of = txn_op_of;
                 let ops = [
                     TxnOpBody::Put(put(&key(*number), b"1")),
                     TxnOpBody::Put(put(&key(*number + 1), b"2")),
@@ -129,9 +125,9 @@ impl Member {
                 let store = &mut self.node.store;
                 if store.keeps_records() {
                     // Drop all handles of the store before reopening it.
-                    self.node.state = State::open(Arc::new(metcd::storage::store::MemoryStore::new())).unwrap();
+                    self.node.state = State::open(Arc::new(metcd_core::kv_store::MemoryStore::new())).unwrap();
                     store.close().unwrap();
-                    *store = Arc::new(metcd::storage::store::MemoryStore::new());
+                    *store = Arc::new(metcd_core::kv_store::MemoryStore::new());
                     *store = open(self.backend, self.directory.path()).unwrap();
                 }
                 self.node.state = State::open(store.clone()).unwrap();
@@ -165,11 +161,7 @@ impl Member {
 }
 
 fn delete_range(numbers: &Range<u16>) -> DeleteRange {
-    DeleteRange {
-        span: span(numbers),
-        max_keys: u64::from(NUMBERS),
-        ..DeleteRange::default()
-    }
+    delete_at_most(span(numbers), u64::from(NUMBERS))
 }
 
 proptest! {

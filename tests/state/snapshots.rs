@@ -3,13 +3,13 @@
 use std::io::Cursor;
 use std::sync::Arc;
 
-use metcd::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter, fill, install, verify_file, write_file};
-use metcd::state::auth::command::{AuthChange, AuthCommand, PutUser};
-use metcd::state::command::{Body, Compact, FEATURE_LEVEL, LeaseGrant, Put};
-use metcd::state::{Record, State};
-use metcd::storage::store::{KvStore, MemoryStore, Table};
+use metcd_core::kv_store::{KvStore, MemoryStore, Table};
+use metcd_core::state::auth::command::{AuthChange, AuthCommand, PutUser};
+use metcd_core::state::command::{Body, Compact, FEATURE_LEVEL, LeaseGrant};
+use metcd_core::state::{Record, State};
+use metcd_storage::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter, fill, install, verify_file, write_file};
 
-use crate::support::{CLUSTER, Node, delete, idempotency, put};
+use crate::support::{CLUSTER, Node, delete, idempotency, put_with_lease};
 
 /// A state with something in every table.
 fn populated() -> Node {
@@ -17,10 +17,7 @@ fn populated() -> Node {
     node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 5000, id: 0 }));
     for n in 0..300u32 {
         let value = vec![n as u8; 2000];
-        node.run(Body::Put(Put {
-            lease: u64::from(n % 3 == 0),
-            ..put(&(n % 50).to_be_bytes(), &value)
-        }));
+        node.run(Body::Put(put_with_lease(&(n % 50).to_be_bytes(), &value, u64::from(n % 3 == 0))));
     }
     node.run_with(delete(&7u32.to_be_bytes()), idempotency("retry", b"f", 10));
     node.run(Body::Compact(Compact { revision: 120 }));
@@ -58,7 +55,7 @@ fn installed_snapshot_equals_its_source_state() {
     );
 
     let store = Arc::new(MemoryStore::new());
-    let mut garbage = metcd::storage::store::WriteBatch::default();
+    let mut garbage = metcd_core::kv_store::WriteBatch::default();
     garbage.put(Table::Member, b"\x01whatever".to_vec(), Vec::new());
     store.write(garbage).unwrap();
     assert_eq!(install(&path, &*store).unwrap(), written);
@@ -81,7 +78,7 @@ fn every_table_is_in_a_snapshot() {
     let change = Some(AuthChange::PutUser(PutUser::default()));
     assert!(with_users.run(Body::Auth(AuthCommand { change })).result.is_ok());
     records.extend(with_users.records());
-    for table in metcd::storage::store::TABLES {
+    for table in metcd_core::kv_store::TABLES {
         assert!(records.iter().any(|record| record.table == table), "no record of {table:?}");
     }
 }
@@ -96,9 +93,7 @@ fn view_is_unaffected_by_writes_compaction_and_gc() {
         seen.extend(records);
         node.put(&(seen.len() as u32 % 50).to_be_bytes(), b"later");
         node.run(delete(&((seen.len() as u32 + 13) % 50).to_be_bytes()));
-        node.run(Body::Compact(Compact {
-            revision: node.reader().revision(),
-        }));
+        node.compact_all();
         node.collect_all_garbage();
     }
     assert_eq!(seen.len(), expected.len());
@@ -111,7 +106,7 @@ fn a_chunk_is_bounded() {
     let mut writer = SnapshotWriter::new(node.state.snapshot_view());
     let mut chunks = 0;
     while let Some(chunk) = writer.next_chunk().unwrap() {
-        assert!(chunk.len() <= metcd::snapshot::CHUNK_BYTES + 8192, "{} bytes", chunk.len());
+        assert!(chunk.len() <= metcd_storage::snapshot::CHUNK_BYTES + 8192, "{} bytes", chunk.len());
         chunks += 1;
     }
     assert!(chunks >= 4, "{chunks} chunks");
@@ -192,7 +187,7 @@ fn download_of_a_newer_level_is_verified_but_not_loaded() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let verify = |bytes: &[u8]| {
         std::fs::write(file.path(), bytes).unwrap();
-        metcd::snapshot::verify_checksums(file.path())
+        metcd_storage::snapshot::verify_checksums(file.path())
     };
     assert_eq!(verify(&bytes).unwrap().bytes, bytes.len() as u64);
     for at in 0..bytes.len() {

@@ -43,9 +43,10 @@ mod installation;
 mod store;
 mod workload;
 
-use disk::{Disk, EXT4, Mounted};
+use metcd_core::testing::random::Random;
+use metcd_harness::poll;
 
-use metcd::testing::random::Random;
+use disk::{Disk, EXT4, Mounted};
 
 const DISK_BYTES: u64 = 320 * 1024 * 1024;
 /// Disk size for three members.
@@ -203,14 +204,7 @@ impl Appender {
 
     /// Waits for the process to exit. Returns `false` on timeout.
     fn ends_within(&mut self, timeout: Duration) -> bool {
-        let deadline = Instant::now() + timeout;
-        while Instant::now() < deadline {
-            if self.child.try_wait().unwrap().is_some() {
-                return true;
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        false
+        poll(timeout, || self.child.try_wait().unwrap()).is_some()
     }
 }
 
@@ -492,7 +486,7 @@ fn survives_kills(engine: &str, why: &str) {
             term,
             ..Default::default()
         };
-        wal.append(&metcd::storage::wal::WalBatch {
+        wal.append(&metcd_core::wal::WalBatch {
             entries: Vec::new(),
             hard_state: Some(hard_state),
         })

@@ -526,6 +526,34 @@ async fn watch_without_the_cluster_header_is_an_error() {
 }
 
 #[tokio::test]
+async fn local_copy_reports_a_watch_without_the_cluster_header() {
+    let list = Step::Answer(
+        200,
+        "connection: close\r\nmetcd-cluster: a\r\n",
+        r#"{"revision":1,"count":0,"more":false,"kvs":[]}"#,
+    );
+    let server = Scripted::new(&[list, Step::Answer(200, "", OPEN)]).await;
+    let mut copy = client(&[&server.url]).local_copy(Range::all()).await.unwrap();
+    let error = timeout(TIMEOUT, copy.changed()).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("Metcd-Cluster is missing"), "{error}");
+}
+
+#[tokio::test]
+async fn lock_waiter_polls_without_the_cluster_header() {
+    const OWN: &str = r#"{"key":"l/7","value":"","create_revision":7,"mod_revision":7,"version":1,"lease":"7"}"#;
+    let other = OWN.replace('7', "6");
+    let answer = |body| Step::Answer(200, "connection: close\r\nmetcd-revision: 7\r\n", body);
+    let queue = |kvs: &str| &*format!(r#"{{"revision":7,"count":2,"more":false,"kvs":[{kvs}]}}"#).leak();
+    let lease = r#"{"id":"7","ttl":3600}"#;
+    let server = Scripted::new(&[lease, lease, "", queue(&format!("{other},{OWN}")), OPEN, queue(OWN)].map(answer)).await;
+    let mut lock = super::Lock::prepare(&client(&[&server.url]), b"l", 60 * TIMEOUT).await.unwrap();
+    timeout(TIMEOUT, lock.renewed().changed()).await.unwrap().unwrap();
+    lock.join("".into()).await.unwrap();
+    timeout(TIMEOUT, lock.wait_for_turn()).await.unwrap().unwrap();
+    assert!(server.requests()[4].contains("/v1/watch"));
+}
+
+#[tokio::test]
 async fn token_function_is_called_after_its_failure_and_after_a_rejection() {
     const REJECTED: Step = Step::Answer(401, "", r#"{"status":401,"code":"unauthenticated","outcome":"not_applied"}"#);
     let server = Scripted::new(&[CREATED, REJECTED, CREATED, REJECTED]).await;

@@ -7,8 +7,10 @@ mod session;
 
 use clap::Subcommand;
 
-pub use args::{CLIENT_OPTIONS, ClientArgs};
+pub(crate) use args::{CLIENT_OPTIONS, ClientArgs};
 pub(super) use session::{Session, runtime};
+
+use metcd_client::ClientError;
 
 use super::admin::{auth, du, member, ops, password, quota, top};
 use super::backup::snapshot::{self, SnapshotCommand};
@@ -16,11 +18,10 @@ use super::backup::{continuous, online};
 use super::io::process;
 use super::keys::{history, kv, lease, list, lock, txn, watch};
 use super::{CliError, bench, export, import, shell};
-use crate::client::ClientError;
 
 /// A client command.
 #[derive(Debug, Subcommand)]
-pub enum ClientCommand {
+pub(crate) enum ClientCommand {
     /// Set a key.
     Put(kv::PutArgs),
     /// Print the value of a key.
@@ -138,6 +139,20 @@ pub enum ClientCommand {
 }
 
 impl ClientCommand {
+    /// Returns the flags of a restore, whose `--into` selects the cluster.
+    fn online(&self) -> Option<&online::args::OnlineArgs> {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "only a restore has these flags")]
+        match self {
+            Self::Restore(restore) => Some(&restore.online),
+            Self::Snapshot(SnapshotCommand::Restore(restore)) => Some(&restore.online),
+            Self::Backup(command) => match &**command {
+                continuous::BackupCommand::Restore(restore) => Some(&restore.online),
+                continuous::BackupCommand::List(_) | continuous::BackupCommand::Verify(_) => None,
+            },
+            _ => None,
+        }
+    }
+
     /// Returns whether the command sends a password, which needs the same protection as a token.
     pub(super) fn sends_password(&self) -> bool {
         let is_of_user = |command: &ClientCommand| matches!(command, ClientCommand::User(command) if command.sends_password());
@@ -149,11 +164,15 @@ impl ClientCommand {
 ///
 /// # Errors
 /// The command failed. The error determines the exit code.
-pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
+pub(crate) fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
     let mut args = args.located()?;
     args.sends_password = command.sends_password();
     let args = &args;
-    advice::use_flags(args.again());
+    advice::use_flags(
+        command
+            .online()
+            .map_or_else(|| args.again(), |online| online.redirected(args).again()),
+    );
     if let ClientCommand::Bench(command) = command {
         return bench::run(args, command);
     }

@@ -9,19 +9,19 @@
 
 use std::collections::BTreeMap;
 
+use metcd_client::v1::usage::{Usage, UsageQuery};
+use metcd_client::{ClientError, KeyValue, Shortage as Reported};
+use metcd_core::resources::{Commands, Shortage};
+use metcd_core::state::compression::min_stored_len;
+use metcd_core::state::usage::child_len;
+use metcd_server::config::quoting::quota_arguments;
+use metcd_server::config::units::format_size;
 use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Write};
 use crate::cli::admin::du;
 use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{argument, size, warn};
-use crate::client::{ClientError, KeyValue, Shortage as Reported};
-use crate::config::quoting::quota_arguments;
-use crate::config::units::format_size;
-use crate::resources::{Commands, Shortage};
-use crate::state::compression::min_stored_len;
-use crate::state::usage::{UsageQuery, child_len};
-use crate::v1::usage::Usage;
 
 /// Counted for each version, in addition to its key and value.
 const VERSION_BYTES: u64 = 64;
@@ -104,7 +104,7 @@ impl Shortfall {
         let shortage = advice::details::<Shortage>(reported.details.as_ref());
         Shortfall {
             cause: format!("{} (quota_exceeded)", reported.cause),
-            remedy: shortage.map_or_else(|| advice::of_server(&reported.remedy), |shortage| shortage.remedy(commands)),
+            remedy: shortage.map_or_else(|| advice::with_flags(&reported.remedy, flags), |shortage| shortage.remedy(commands)),
             can_compaction_help: reported.limit != "disk",
         }
     }
@@ -546,5 +546,7 @@ mod tests {
         assert_eq!(shortage.remedy, "raise the quota with `metcd --local quota set a 2B`");
         field.details = None;
         assert_eq!(Shortfall::of_rejection("", Some(&field), "").remedy, "any wording");
+        field.remedy = "run `metcd quota set p/ 2`".to_owned();
+        assert!(Shortfall::of_rejection("", Some(&field), " --local").remedy.contains("add --local"));
     }
 }

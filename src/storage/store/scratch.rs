@@ -5,9 +5,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use metcd_core::kv_store::{KeyRange, KvStore, Order, StoreError, Table, Visitor, WriteBatch};
+
 use super::files::remove_tree;
 use super::sled::SledStore;
-use super::{KeyRange, KvStore, Order, StoreError, Table, Visitor, WriteBatch};
 
 /// Page cache size. Smaller than in the server, because tools make a single pass.
 const CACHE_BYTES: u64 = 16 << 20;
@@ -32,18 +33,10 @@ impl std::fmt::Debug for Scratch {
 struct Removed(PathBuf);
 
 impl Scratch {
-    /// Creates an empty store in `dir`, deleting any previous contents.
+    /// Creates an empty store in `dir`, deleting any previous contents. It has the best engine of this build for about `bytes` of records.
     ///
     /// # Errors
     /// Fails if the directory cannot be created or written.
-    pub fn create(dir: &Path) -> Result<Arc<Scratch>, StoreError> {
-        Scratch::for_size(dir, 0)
-    }
-
-    /// Like [`create`](Self::create), with the best engine of this build for about `bytes` of records.
-    ///
-    /// # Errors
-    /// As for that function.
     pub fn for_size(dir: &Path, bytes: u64) -> Result<Arc<Scratch>, StoreError> {
         remove_tree(dir)?;
         let dir = Removed(dir.to_owned());

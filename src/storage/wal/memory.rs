@@ -8,14 +8,12 @@
 use std::{collections::BTreeMap, io, ops::ControlFlow, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use metcd_core::wal::{LogStart, Recovered, Wal, WalBatch, WalError, WalStats};
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, HardState};
 
-use super::{
-    LogStart, Recovered, Wal, WalBatch, WalError, WalStats,
-    checked::{Backend, Checked, Visit},
-    record::{Fields, Meta, Remove, Unit},
-};
+use super::checked::{Backend, Checked, Visit};
+use super::record::{Fields, Meta, Remove, Unit};
 
 const FRAME_HEADER_BYTES: usize = 16;
 const MAGIC: u32 = 0x6d63_6d66;
@@ -154,18 +152,6 @@ impl MemoryWal {
             self.0.poison();
         }
         synced
-    }
-
-    /// Index of the last entry, durable or not.
-    #[must_use]
-    pub fn last_index(&self) -> u64 {
-        self.0.meta().last_index
-    }
-
-    /// The hard state that was appended last, durable or not.
-    #[must_use]
-    pub fn hard_state(&self) -> &HardState {
-        &self.0.meta().hard_state
     }
 
     /// Returns the underlying disk.

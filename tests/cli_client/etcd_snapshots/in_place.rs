@@ -8,7 +8,7 @@ use std::process::Command;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, metcd_path, not_tested, program, signal, wait_for};
+use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, assert_contains, metcd_path, not_tested, program, signal, wait_for};
 use serde_json::{Value, json};
 
 use super::etcd::{has_etcd, is_installed, minor_release, offline, ok};
@@ -167,7 +167,7 @@ impl Member {
     }
 
     fn is_owned_by_etcd(&self) -> bool {
-        metcd::datadir::etcd::is_owned_by_etcd(&self.own(""))
+        metcd_server::datadir::etcd::is_owned_by_etcd(&self.own(""))
     }
 }
 
@@ -715,7 +715,7 @@ fn a_reverted_database_fits_the_quota_or_causes_a_warning() {
     a.flags.push("--quota-backend-bytes=900000".to_owned());
     a.start(Metcd).reports("the conversion is complete");
     let done = a.try_revert(&[]);
-    assert!(done.code == 0 && done.stderr.contains("quota of 900000 bytes"), "{}", done.stderr);
+    done.reports(0, &["quota of 900000 bytes"]);
 }
 
 /// Returns when b has voted for a, and has failed to store the converted data. c is stopped.
@@ -760,7 +760,7 @@ fn a_crash_during_the_transfer_names_the_member_and_both_remedies_work() {
         let root = tempfile::tempdir().unwrap();
         let [mut a, mut b, mut c] = interrupted_transfer(root.path());
         kill([&mut a, &mut b]);
-        metcd::datadir::unbound::empty(&b.own("snapshots")).unwrap();
+        metcd_server::datadir::unbound::empty(&b.own("snapshots")).unwrap();
         b.start(Metcd).reports(&format!("(a) at {} has not finished", a.peer_url));
         if returns {
             a.start(Metcd);
@@ -893,7 +893,9 @@ fn check_and_start_accept_the_databases_on_which_etcd_runs() {
 
     // A revert of an unfinished conversion can return the original files.
     a.start(Metcd).put("second");
-    until("the conversion is complete", || !metcd::datadir::etcd::is_converting(&a.own("")));
+    until("the conversion is complete", || {
+        !metcd_server::datadir::etcd::is_converting(&a.own(""))
+    });
     a.kill();
 
     // The keys of a revert are in no entry.
@@ -961,7 +963,7 @@ fn emptied_and_removed_members_follow_advice_with_the_flags_of_etcd() {
     let rejoin = |a: &mut Member, c: &mut Member| {
         let log = c.log();
         let advice = log.lines().last().unwrap();
-        assert!(advice.contains("`etcdctl member add`") && advice.contains("--initial-cluster-state=existing"));
+        assert_contains(advice, &["`etcdctl member add`", "--initial-cluster-state=existing"]);
         assert!(!log.contains("--join"), "{log}");
         std::fs::remove_dir_all(&c.dir).unwrap();
         a.call("cluster/member/add", json!({"peerURLs": [c.peer_url]}));

@@ -6,13 +6,14 @@ mod oracle;
 
 use std::sync::Arc;
 
-use metcd::replication::replica::LeaderRequest;
-use metcd::state::auth::command::{AuthChange, AuthCommand, CreateToken, PutUser};
-use metcd::state::command::{Body, Command, Delete, Idempotency, LeaseGrant, Put};
-use metcd::state::outcome::Success;
+use metcd_core::replica::LeaderRequest;
+use metcd_core::state::auth::command::{AuthChange, AuthCommand, CreateToken, PutUser};
+use metcd_core::state::command::{Body, Command, Delete, Idempotency, LeaseGrant, Put};
+use metcd_core::state::outcome::Success;
 
 use self::cluster::{Cluster, Settings};
 use self::oracle::{Item, Oracle};
+use crate::clients::plain_put;
 use crate::node::start::write_snapshot;
 use crate::rng::Rng;
 
@@ -62,11 +63,7 @@ impl Run {
         let key = format!("k{}", self.rng.range(0, KEYS)).into();
         let body = match self.rng.chance(200) {
             true => Body::Delete(Delete { key, ..Delete::default() }),
-            false => Body::Put(Put {
-                key,
-                value: vec![0; self.rng.range(0, 100) as usize].into(),
-                ..Put::default()
-            }),
+            false => Body::Put(plain_put(key, vec![0; self.rng.range(0, 100) as usize])),
         };
         let written = self.cluster.write(&command(body));
         if is_checked && written.result.is_ok() {

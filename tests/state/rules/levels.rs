@@ -1,8 +1,8 @@
 //! Mixed-release clusters. Feature levels above this build's level are simulated.
 
-use metcd::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
+use metcd_storage::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
 
-use super::members::{change, conf_state};
+use super::members::{conf_state, removal};
 use super::*;
 
 fn node(level: u32) -> Node {
@@ -49,7 +49,7 @@ fn state_and_snapshots_stay_compatible_until_all_members_are_upgraded() {
     assert!(matches!(rejected, SnapshotError::TooNew { found: 2, own: 1 }), "{rejected}");
     assert!(SnapshotReader::new_as(&head(&newer)[..], 2).is_ok());
     // The first release reads this field first and rejects any value other than 1.
-    let record = newer.store.get(metcd::storage::store::Table::Meta, b"state").unwrap().unwrap();
+    let record = newer.store.get(metcd_core::kv_store::Table::Meta, b"state").unwrap().unwrap();
     assert_eq!(record[..2], [0x08, 2]);
     assert!(matches!(
         State::open_as(newer.store.clone(), 1).err(),
@@ -90,10 +90,7 @@ fn removed_member_continues_after_the_cluster_level_rises() {
     let mut node = node(1);
     node.state.set_member(1);
     node.run(advertise(2, 2));
-    let remove = MembershipChange {
-        remove: vec![1],
-        ..change()
-    };
+    let remove = removal(1);
     node.change(&remove, conf_state(&[2, 3], &[], &[])).unwrap();
     let last = payload(2, 1, 1, vec![command(1, advertise(3, 2))]);
     assert!(node.state.apply(&[entry(node.next_index(), 9_000, &last)]).is_ok());

@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 
 use clap::{Arg, Args};
+use metcd_server::backup::{Target, format_time};
 
 use super::moment::Moment;
-use crate::backup::{Target, format_time};
 use crate::cli::client::ClientArgs;
 use crate::cli::io::output::warn;
 
@@ -39,7 +39,7 @@ pub(in crate::cli) struct OnlineArgs {
 
 impl OnlineArgs {
     /// Returns the options for the cluster that receives the keys.
-    pub(in crate::cli::backup) fn redirected(&self, client: &ClientArgs) -> ClientArgs {
+    pub(in crate::cli) fn redirected(&self, client: &ClientArgs) -> ClientArgs {
         match &self.into {
             Some(endpoints) => client.with_endpoints(endpoints),
             None => client.clone(),

@@ -13,19 +13,16 @@ use std::{
 
 use ::sled::Db;
 use bytes::Bytes;
+use metcd_core::wal::WalError;
 
-use super::{
-    super::{
-        WalError,
-        checked::{Visit, lost},
-        error::io_error,
-        files::{sync_dir, sync_tree},
-        record::{Meta, Remove, Unit, record_length},
-    },
-    options::{CHECKPOINT_BYTES, SMALL_BYTES},
-    segments::{RecordLocation, Segments},
-};
-use crate::storage::{disk::Reservation, engines};
+use super::super::checked::{Visit, lost};
+use super::super::error::io_error;
+use super::super::files::{sync_dir, sync_tree};
+use super::super::record::{Meta, Remove, Unit, record_length};
+use super::options::{CHECKPOINT_BYTES, SMALL_BYTES};
+use super::segments::{RecordLocation, Segments};
+use crate::disk::Reservation;
+use crate::engines;
 
 /// Records removed in one step.
 pub(super) const STEP_RECORDS: usize = 256;
@@ -320,11 +317,10 @@ fn sled_error(error: ::sled::Error) -> WalError {
 
 #[cfg(test)]
 mod tests {
-    use raft::eraftpb::Entry;
-
     use super::*;
-    use crate::config::WalEngine;
-    use crate::storage::wal::{self, LogStart, WalBatch};
+    use crate::wal::{self, WalEngine};
+    use metcd_core::wal::{LogStart, WalBatch};
+    use raft::eraftpb::Entry;
 
     fn entries(indices: std::ops::RangeInclusive<u64>, bytes: usize) -> Vec<Entry> {
         let entry = |index| Entry {
@@ -334,6 +330,13 @@ mod tests {
             ..Entry::default()
         };
         indices.map(entry).collect()
+    }
+
+    fn batch(entries: &[Entry]) -> WalBatch {
+        WalBatch {
+            entries: entries.to_vec(),
+            hard_state: None,
+        }
     }
 
     fn segments(dir: &Path) -> usize {
@@ -347,11 +350,7 @@ mod tests {
         let expected = [entries(1..=2, 20), entries(3..=60, 1_000_000)].concat();
         let mut log = wal::open(WalEngine::Sled, &dir, false).unwrap();
         for entry in &expected {
-            let batch = WalBatch {
-                entries: vec![entry.clone()],
-                hard_state: None,
-            };
-            log.append(&batch).unwrap();
+            log.append(&batch(std::slice::from_ref(entry))).unwrap();
         }
         assert_eq!(log.entries(1, 61, u64::MAX).unwrap(), expected, "while the checkpointer is writing");
         drop(log);
@@ -396,7 +395,7 @@ mod tests {
         found
     }
 
-    const HEADER: usize = crate::storage::wal::record::HEADER_BYTES;
+    const HEADER: usize = crate::wal::record::HEADER_BYTES;
 
     /// A record as the engine sees it: its length, and 10,000 bytes.
     fn record(index: u64) -> Bytes {
@@ -452,11 +451,7 @@ mod tests {
         let dir = place.path().join("log");
         let expected = entries(1..=5, 9_000);
         let mut log = wal::open(WalEngine::Sled, &dir, false).unwrap();
-        log.append(&WalBatch {
-            entries: expected.clone(),
-            hard_state: None,
-        })
-        .unwrap();
+        log.append(&batch(&expected)).unwrap();
         drop(log);
         let table = Table::open(&dir, 1 << 20, false).unwrap();
         let mut records = Vec::new();
@@ -494,12 +489,8 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let (dir, expected) = (place.path().join("log"), entries(1..=40, 200));
         let reopen_and_append = |entries: &[Entry]| {
-            let batch = WalBatch {
-                entries: entries.to_vec(),
-                hard_state: None,
-            };
             let mut log = wal::open(WalEngine::Sled, &dir, false).unwrap();
-            log.append(&batch).unwrap();
+            log.append(&batch(entries)).unwrap();
             log.close().unwrap();
         };
         reopen_and_append(&expected[..20]);

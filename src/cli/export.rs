@@ -9,21 +9,22 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use indicatif::ProgressBar;
-use metcd_client::ListOptions;
+use metcd_client::{ListOptions, Range};
 use metcd_server::config::expand_home;
 use serde_json::json;
 
-use super::CliError;
+use super::changes::compare::State;
 use super::client::Session;
 use super::client::args::{PrefixFlag, warn_of_unmatched_wildcard};
 use super::io::atomic_file::AtomicFile;
 use super::io::output::{json_text, progress_bar};
 use super::io::process::unless_interrupted;
+use super::{CliError, directory};
 
 /// `metcd export`
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  metcd export > all.jsonl\n  metcd export config/ --file config.jsonl\n  metcd export --revision 12000 | gzip > then.jsonl.gz"
+    after_help = "Examples:\n  metcd export > all.jsonl\n  metcd export config/ --file config.jsonl\n  metcd export --prefix app/ --directory config\n  metcd export --revision 12000 | gzip > then.jsonl.gz"
 )]
 pub(crate) struct ExportArgs {
     /// Key prefix [default: all keys].
@@ -34,12 +35,31 @@ pub(crate) struct ExportArgs {
     /// Output file, written atomically [default: - for standard output].
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
+    /// Write one private file per key into this directory, as the source of `metcd sync`. Overwrites no file, and omits keys with a lease.
+    #[arg(long, value_name = "DIR", conflicts_with = "file")]
+    directory: Option<PathBuf>,
     /// Export the keys at this revision.
     #[arg(long, value_name = "N")]
     revision: Option<u64>,
 }
 
 pub(crate) async fn export(session: &Session, args: &ExportArgs) -> Result<(), CliError> {
+    if let Some(root) = &args.directory {
+        let Range::Prefix(prefix) = args.prefix.or_all(args.begins.as_ref())? else {
+            return Ok(());
+        };
+        directory::check_prefix(&prefix)?;
+        let (keys, revision) = State::at(session, &prefix, args.revision).await?;
+        let count = unless_interrupted(directory::write(root, &prefix, keys)).await?;
+        warn_of_unmatched_wildcard(&Range::Prefix(prefix), count);
+        let root = root.display().to_string();
+        let json = json!({"exported": count, "revision": revision, "directory": root});
+        return session.show(
+            &json,
+            &format!("exported {count} keys"),
+            [("DIRECTORY", &root), ("EXPORTED", &count)],
+        );
+    }
     let Some(file) = args.file.as_deref().filter(|file| *file != Path::new("-")) else {
         let unwritable = |error: io::Error| match error.kind() == io::ErrorKind::BrokenPipe {
             // A closed pipe (`metcd export | head`) is not an error.

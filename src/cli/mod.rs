@@ -7,8 +7,10 @@ mod admin;
 mod backup;
 mod bench;
 mod cert;
+mod changes;
 mod client;
 mod config;
+mod directory;
 mod error;
 pub(crate) mod etcd;
 mod export;
@@ -17,6 +19,7 @@ mod io;
 mod keys;
 mod serve;
 mod shell;
+mod sync;
 mod usage;
 mod wal;
 

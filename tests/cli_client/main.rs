@@ -29,6 +29,7 @@ mod settings;
 mod shell;
 mod sockets;
 mod support;
+mod sync;
 mod tables;
 mod terminal;
 mod typing;

@@ -182,14 +182,14 @@ fn keys_of_live_leases_are_changed_only_on_request() {
 }
 
 /// The action of a proxy, which happens once.
-enum Fault {
+pub enum Fault {
     /// Runs before a request whose first line contains the text.
     Before(&'static str, Box<dyn FnOnce() + Send>),
     /// Loses the response to a transaction with a put.
     LostResponse,
 }
 
-const TXN: &str = "POST /v1/txn";
+pub const TXN: &str = "POST /v1/txn";
 
 impl Fault {
     /// Another client sends these requests, and then compacts the history if `compacts` is set.
@@ -217,7 +217,7 @@ impl Fault {
 }
 
 /// Starts a proxy in front of `server`, and returns its URL.
-fn proxy(server: &Server, fault: Fault) -> String {
+pub fn proxy(server: &Server, fault: Fault) -> String {
     let port = port_of(server);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());

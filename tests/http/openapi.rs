@@ -193,7 +193,7 @@ fn keys_and_ranges(judge: &mut Judge) {
     judge.send(201, "PUT /v1/kv/folder/%ff/a", key, &[], "1");
     judge.get(200, "/v1/kv?prefix=folder/&delimiter=/", "/v1/kv");
     judge.get(200, "/v1/kv?delimiter=/&limit=1", "/v1/kv");
-    judge.get(200, "/v1/changes?prefix=&prev=true&limit=3", "/v1/changes");
+    judge.get(200, "/v1/changes?prefix=&prev=true&totals=true&limit=3", "/v1/changes");
     judge.send(200, "DELETE /b?prev=true", "/{key}", &[], "");
     judge.send(204, "DELETE /v1/kv/a", key, &[], "");
     judge.send(200, "DELETE /v1/kv?prefix=b", "/v1/kv", &[], "");

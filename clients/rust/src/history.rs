@@ -38,6 +38,19 @@ impl Client {
         self.changes(target, options).await
     }
 
+    /// Returns the number of all events of the last revision up to `revision` that has changed the range, unless it is compacted.
+    #[doc(hidden)]
+    pub async fn total_events(&self, range: &Range, revision: u64) -> Result<Option<u64>, ClientError> {
+        let mut target = Target::new("/v1/changes");
+        range.set(&mut target);
+        target.set_number("limit", Some(1));
+        target.set_number("before", Some(revision.saturating_add(1)));
+        target.set("values", "false");
+        target.set_flag("totals", true);
+        let page: serde_json::Value = self.fetch(&self.reading(target)).await?;
+        Ok(page["changes"][0]["total_events"].as_u64())
+    }
+
     async fn changes(&self, mut target: Target, options: &HistoryOptions) -> Result<Changes, ClientError> {
         target.set_number("limit", options.limit);
         target.set_number("before", options.before);

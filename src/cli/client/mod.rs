@@ -16,8 +16,8 @@ use super::admin::{auth, du, member, ops, password, quota, top};
 use super::backup::snapshot::{self, SnapshotCommand};
 use super::backup::{continuous, online};
 use super::io::process;
-use super::keys::{history, kv, lease, list, lock, txn, watch};
-use super::{CliError, bench, export, import, shell};
+use super::keys::{history, kv, lease, list, lock, log, revert, txn, watch};
+use super::{CliError, bench, export, import, shell, sync};
 
 /// A client command.
 #[derive(Debug, Subcommand)]
@@ -33,9 +33,13 @@ pub(crate) enum ClientCommand {
     /// Print changes as they happen, or run a command for each change.
     Watch(watch::WatchArgs),
     /// Show the history of a key or prefix, newest first.
-    Log(history::LogArgs),
-    /// Compare the values of a key at two revisions.
+    Log(log::LogArgs),
+    /// Compare the values of a key or prefix at two revisions or times.
     Diff(history::DiffArgs),
+    /// Make a prefix equal to a directory or a file of settings, in one revision.
+    Sync(sync::SyncArgs),
+    /// Undo one revision, and keep all later changes.
+    Revert(revert::RevertArgs),
     /// Restore a key, or all keys with a prefix, from the history.
     Restore(history::RestoreArgs),
     /// Run an atomic transaction.
@@ -110,7 +114,7 @@ pub(crate) enum ClientCommand {
         after_help = "Examples:\n  metcd quota set /registry/ 1GiB --per-child\n  metcd quota list"
     )]
     Quota(quota::QuotaCommand),
-    /// Export keys as JSON lines.
+    /// Export keys as JSON lines or as files.
     Export(export::ExportArgs),
     /// Import keys from a file or from a running etcd.
     Import(import::ImportArgs),
@@ -211,9 +215,11 @@ pub(super) async fn dispatch(session: &Session, command: &ClientCommand) -> Resu
         ClientCommand::Del(args) => kv::del(session, args).await,
         ClientCommand::Ls(args) => list::ls(session, args).await,
         ClientCommand::Watch(args) => watch::run(session, args, process::interrupted()).await,
-        ClientCommand::Log(args) => history::log(session, args).await,
+        ClientCommand::Log(args) => log::run(session, args).await,
         ClientCommand::Diff(args) => history::diff(session, args).await,
         ClientCommand::Restore(args) => history::restore(session, args).await,
+        ClientCommand::Sync(args) => sync::run(session, args).await,
+        ClientCommand::Revert(args) => revert::run(session, args).await,
         ClientCommand::Txn(args) => txn::run(session, args).await,
         ClientCommand::Lease(command) => lease::run(session, command).await,
         ClientCommand::Lock(args) => lock::lock(session, args).await,

@@ -9,15 +9,14 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
-use metcd_client::{ClientError, Op, OpResponse, Txn};
+use metcd_client::ClientError;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::batch::{Batch, Change, KeyResult, Write};
 use super::permissions::Permissions;
-use super::preview::CONCURRENT_READS;
-use super::space::{Shortfall, Space};
 use crate::cli::CliError;
+use crate::cli::changes::batch::{Batch, Change, KeyResult, Write};
+use crate::cli::changes::compare::read_keys;
+use crate::cli::changes::space::{Shortfall, Space};
 use crate::cli::client::Session;
 use crate::cli::io::output::argument;
 
@@ -139,20 +138,10 @@ impl Check {
 
 /// Adds the current versions of the written keys to `space`.
 async fn read_overwritten(session: &Session, writes: &[Write<u64>], space: &mut Space) -> Result<(), ClientError> {
-    let client = session.client.clone().without_idempotency_keys();
-    let gets = writes.iter().map(|write| Op::get(&write.key[..]));
-    if let Ok(done) = client.transact(&gets.fold(Txn::new(), Txn::then)).await {
-        for response in done.responses {
-            if let OpResponse::Get { kvs, .. } = response {
-                space.add_overwritten(&kvs);
-            }
-        }
-        return Ok(());
-    }
-    // The transaction can exceed `limits.max_txn_ops` or the size of a response.
-    for part in writes.chunks(CONCURRENT_READS) {
-        let found = try_join_all(part.iter().map(|write| client.get(&write.key))).await?;
-        found.iter().for_each(|current| space.add_overwritten(current.as_slice()));
-    }
+    let keys = Vec::from_iter(writes.iter().map(|write| &write.key[..]));
+    read_keys(session, &keys)
+        .await?
+        .iter()
+        .for_each(|current| space.add_overwritten(current.as_slice()));
     Ok(())
 }

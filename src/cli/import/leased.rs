@@ -9,9 +9,11 @@ use futures_util::future::try_join_all;
 use metcd_client::{Client, ClientError, Compare, CompareOp, KeyValue, Txn};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::batch::{Batch, Change};
-use super::preview::CONCURRENT_READS;
+use crate::cli::changes::batch::{Batch, Change};
+use crate::cli::changes::compare::read_keys;
 use crate::cli::client::Session;
+
+const CONCURRENT_READS: usize = 16;
 
 /// The state of one pass.
 #[derive(Default)]
@@ -56,10 +58,19 @@ impl LiveLeases {
             Err(ClientError::Refused(problem)) if problem.status < 500 => {}
             Err(error) => return Err(error),
         }
-        with_a_lease(&client, &keys).await
+        match read_keys(session, &keys).await {
+            Err(error) if error.code() == Some("permission_denied") => with_a_lease(&client, &keys).await,
+            found => Ok(found?
+                .into_iter()
+                .flatten()
+                .filter(|kv| kv.lease.is_some())
+                .map(|kv| kv.key)
+                .collect()),
+        }
     }
 }
 
+/// For a user who can read only some of the keys.
 async fn with_a_lease(client: &Client, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, ClientError> {
     let mut leased = Vec::new();
     for part in keys.chunks(CONCURRENT_READS) {

@@ -10,7 +10,6 @@
 //! - An import that fails after a write prints the command that undoes it.
 //! - No data is dropped silently. Unknown fields and truncated exports are errors, and unsupported attributes cause a warning.
 
-pub(super) mod batch;
 mod check;
 mod detect;
 mod entry;
@@ -22,9 +21,9 @@ mod leased;
 mod lists;
 mod live;
 mod permissions;
-pub(super) mod preview;
+mod preview;
 mod repeats;
-pub(super) mod space;
+mod settings;
 mod table;
 mod undo;
 
@@ -37,7 +36,6 @@ use metcd_client::text::{Fault, InvalidText, TextReader};
 use metcd_server::config::units::format_duration;
 use serde_json::{Map, Value, json};
 
-use self::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
 use self::check::Check;
 use self::entry::{Dialect, Entry};
 use self::flat::{Flat, Syntax};
@@ -46,12 +44,14 @@ use self::json::InputError;
 use self::leased::LiveLeases;
 use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
-use self::preview::{Counts, Effect, Preview};
+use self::preview::{Counts, Preview};
 use self::repeats::{Overridden, Repeats};
-use self::space::Shortfall;
 use self::table::TableArgs;
 use self::undo::Undo;
 use super::CliError;
+use super::changes::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
+use super::changes::show::Effect;
+use super::changes::space::Shortfall;
 use super::client::Session;
 use super::client::args::bytes;
 use super::export::{Unit, progress};
@@ -100,15 +100,8 @@ A dry run needs read permission, and checks the space.
 In an env file, $ is not expanded, and # starts a comment only after whitespace. Double quotes resolve \\n, \\r and \\t, and single \
 quotes resolve nothing. An ambiguous line, such as one with ${HOST}, causes a warning. Other shell code is an error.")]
 pub(crate) struct ImportArgs {
-    /// Input file [default: standard input].
-    #[arg(default_value = "-", hide_default_value = true)]
-    file: PathBuf,
-    /// Input format [default: csv for *.csv and *.tsv, env for *.env and .env.*, properties for *.properties, otherwise json].
-    #[arg(long, value_enum, value_name = "FORMAT")]
-    format: Option<FileFormat>,
-    /// Encoding of input without a byte-order mark, such as windows-1252, shift_jis or utf-16le [default: utf-8].
-    #[arg(long, value_name = "LABEL", value_parser = encoding, conflicts_with = "from_etcd")]
-    encoding: Option<&'static Encoding>,
+    #[command(flatten)]
+    input: InputArgs,
     /// Print the keys that would be created or overwritten, and write nothing.
     #[arg(long, conflicts_with = "from_etcd")]
     dry_run: bool,
@@ -119,9 +112,23 @@ pub(crate) struct ImportArgs {
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
-    table: TableArgs,
-    #[command(flatten)]
     live: LiveArgs,
+}
+
+/// The file of `import` and `sync`.
+#[derive(Debug, Args)]
+pub(super) struct InputArgs {
+    /// Input file [default: standard input].
+    #[arg(default_value = "-", hide_default_value = true)]
+    pub(super) file: PathBuf,
+    /// Input format [default: csv for *.csv and *.tsv, env for *.env and .env.*, properties for *.properties, otherwise json].
+    #[arg(long, value_enum, value_name = "FORMAT")]
+    format: Option<FileFormat>,
+    /// Encoding of input without a byte-order mark, such as windows-1252, shift_jis or utf-16le [default: utf-8].
+    #[arg(long, value_name = "LABEL", value_parser = encoding)]
+    encoding: Option<&'static Encoding>,
+    #[command(flatten)]
+    table: TableArgs,
 }
 
 fn encoding(label: &str) -> Result<&'static Encoding, &'static str> {
@@ -130,7 +137,7 @@ fn encoding(label: &str) -> Result<&'static Encoding, &'static str> {
     )
 }
 
-impl ImportArgs {
+impl InputArgs {
     /// Selects the format of a file that starts with `head`.
     fn format(&self, head: &str) -> Result<FileFormat, CliError> {
         let format = self.format.unwrap_or_else(|| detect::format(&self.file, head));
@@ -261,16 +268,16 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         return live::run(session, &args.live, urls).await;
     }
     // Report a usage error before the input is read.
-    args.format("")?;
-    if args.file == Path::new("-") && io::stdin().is_terminal() {
+    args.input.format("")?;
+    if args.input.file == Path::new("-") && io::stdin().is_terminal() {
         hint("reading keys from the terminal: finish with Ctrl-D");
     }
-    let mut input = Input::open(&args.file)?;
-    let format = args.format_of(&input)?;
+    let mut input = Input::open(&args.input.file)?;
+    let format = args.input.format_of(&input)?;
     let mut repeats = None;
     if format.has_settings() {
         input.read_settings()?;
-        repeats = Some(args.find_repeats(format, &input)?);
+        repeats = Some(args.input.find_repeats(format, &input)?);
     }
     let repeats = repeats.as_ref();
     if args.dry_run {
@@ -464,7 +471,7 @@ impl<'a> Import<'a> {
             lost: Lost::default(),
             live_leases: LiveLeases::default(),
             end: End::Open,
-            needs_values: args.format != Some(FileFormat::Etcd),
+            needs_values: args.input.format != Some(FileFormat::Etcd),
             without_value: 0,
         }
     }
@@ -479,7 +486,7 @@ impl<'a> Import<'a> {
             bar.set_draw_target(indicatif::ProgressDrawTarget::hidden());
         }
         let mut warnings = Vec::new();
-        let mut source = self.args.parse(self.format, bar.wrap_read(input.reader()?), &mut warnings)?;
+        let mut source = self.args.input.parse(self.format, bar.wrap_read(input.reader()?), &mut warnings)?;
         let result = self.read(&mut source).await;
         bar.finish_and_clear();
         if let Source::Flat(flat) = &source {

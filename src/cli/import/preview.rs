@@ -1,44 +1,16 @@
-//! The lines of each dry run, and the comparison of `metcd import --dry-run` and `--skip-unchanged`.
+//! The comparison of `metcd import --dry-run` and `--skip-unchanged`.
 
 use std::collections::HashMap;
 
-use futures_util::future::try_join_all;
 use metcd_client::ClientError;
 use serde::Serialize;
 
-use super::batch::{Batch, Change, KeyResult, Write};
-use super::space::Space;
+use crate::cli::CliError;
+use crate::cli::changes::batch::{Batch, Change, KeyResult, Write};
+use crate::cli::changes::compare::read_keys;
+use crate::cli::changes::show::Effect;
+use crate::cli::changes::space::Space;
 use crate::cli::client::Session;
-use crate::cli::io::output::{Format, argument};
-use crate::cli::{CliError, print};
-
-pub(super) const CONCURRENT_READS: usize = 16;
-
-/// The change of a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::cli) enum Effect {
-    Create,
-    Overwrite,
-    Delete,
-    /// The key differs from its source, but is not written.
-    Skip,
-}
-
-impl Effect {
-    /// Prints one line. JSON and tables have only the summary.
-    pub(in crate::cli) fn print(self, session: &Session, key: &[u8]) -> Result<(), CliError> {
-        let verb = match self {
-            Self::Create => "create",
-            Self::Overwrite => "overwrite",
-            Self::Delete => "delete",
-            Self::Skip => "skip",
-        };
-        match session.format {
-            Format::Plain => print(&format!("{verb} {}\n", argument(key))),
-            Format::Json | Format::Table => Ok(()),
-        }
-    }
-}
 
 /// The state of an existing key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,22 +35,17 @@ impl Content {
 
 /// Returns the current state of the key of each write. A key above the size limit does not exist.
 async fn read_current(session: &Session, writes: &[Write<u64>]) -> Result<Vec<Option<Content>>, ClientError> {
-    // A stale read would skip a changed key.
-    let client = session.client.clone().with_serializable_reads(false);
-    let read = async |write: &Write<u64>| {
-        if write.check_key().is_err() {
-            return Ok::<_, ClientError>(None);
-        }
-        Ok(client.get(&write.key).await?.map(|kv| Content {
+    let is_valid = |write: &&Write<u64>| write.check_key().is_ok();
+    let keys = Vec::from_iter(writes.iter().filter(is_valid).map(|write| &write.key[..]));
+    let mut found = read_keys(session, &keys).await?.into_iter();
+    let content = |write| {
+        let kv = if is_valid(&write) { found.next()?? } else { return None };
+        Some(Content {
             digest: blake3::hash(&kv.value),
             has_lease: kv.lease.is_some(),
-        }))
+        })
     };
-    let mut found = Vec::new();
-    for part in writes.chunks(CONCURRENT_READS) {
-        found.extend(try_join_all(part.iter().map(&read)).await?);
-    }
-    Ok(found)
+    Ok(writes.iter().map(content).collect())
 }
 
 /// Drops the writes that would leave their key as it is, and returns their number.

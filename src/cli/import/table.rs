@@ -21,10 +21,10 @@ const HELP_HEADING: &str = "With --format csv";
 #[derive(Debug, Args)]
 pub(super) struct TableArgs {
     /// Column delimiter: one character, or `tab` [default: detect comma, semicolon, tab or |].
-    #[arg(long, value_name = "CHAR", value_parser = delimiter, conflicts_with = "from_etcd", help_heading = HELP_HEADING)]
+    #[arg(long, value_name = "CHAR", value_parser = delimiter, help_heading = HELP_HEADING)]
     delimiter: Option<u8>,
     /// Line number of the header row, or 0 for none. Lines above it are skipped [default: detect the headings `key` and `value`].
-    #[arg(long, value_name = "N", conflicts_with = "from_etcd", help_heading = HELP_HEADING)]
+    #[arg(long, value_name = "N", help_heading = HELP_HEADING)]
     header_line: Option<u64>,
 }
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
+use crate::cli::changes::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
 use crate::cli::client::{Session, runtime};
 use crate::cli::io::output::warn;
 use crate::cli::io::signals::is_ignored;

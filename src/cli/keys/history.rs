@@ -1,55 +1,36 @@
-//! `metcd log`, `diff` and `restore`: the history of keys.
+//! `metcd diff` and `restore`: the history of keys.
 
 use std::ffi::OsString;
-use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use metcd_client::{Changes, Condition, GetOptions, HistoryOptions, KeyValue, PastChange, PutOptions};
+use metcd_client::{Condition, GetOptions, HistoryOptions, KeyValue, PutOptions, Range};
 use metcd_server::backup::{Target, format_time};
-use similar::TextDiff;
 
-use super::kv::shortened;
 use super::missing::{self, Lookup};
+use crate::cli::CliError;
 use crate::cli::backup::online::args::{OnlineArgs, requires_prefix};
-use crate::cli::backup::online::moment::revision_of_key_at;
 use crate::cli::backup::online::no_space;
 use crate::cli::backup::online::summary::Summary;
-use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix};
+use crate::cli::changes::compare::{Difference, State, compare};
+use crate::cli::changes::moment::{Point, revision_at, revision_of_key_at};
+use crate::cli::changes::show::Effect;
+use crate::cli::changes::space::{Shortfall, Space};
+use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, warn_of_unmatched_wildcard};
 use crate::cli::client::{Session, advice};
-use crate::cli::import::preview::Effect;
-use crate::cli::import::space::{Shortfall, Space};
-use crate::cli::io::output::{self, Format, Table, visible};
-use crate::cli::{CliError, print};
-
-/// The search for the shortest diff is quadratic. After this time, the remaining lines are shown as replaced.
-const DIFF_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// `metcd log`
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  metcd log greeting\n  metcd log --prefix app/ --limit 20\n  metcd log greeting --output json\n\nThe [history] \
-     section of the server configuration determines the retention."
-)]
-pub(crate) struct LogArgs {
-    /// The key, or the prefix if --prefix has no value.
-    key: Option<OsString>,
-    #[command(flatten)]
-    prefix: PrefixFlag,
-    /// Maximum number of revisions.
-    #[arg(long, short = 'n', value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
-    limit: u64,
-}
+use crate::cli::io::output::{self, Format};
 
 /// `metcd diff`
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  metcd diff config 41       # from revision 41 until now\n  metcd diff config 41 57")]
+#[command(
+    override_usage = "metcd diff <KEY> <FROM> [TO]\n       metcd diff --prefix <PREFIX> <FROM> [TO]",
+    after_help = "Examples:\n  metcd diff config 41       # from revision 41 until now\n  metcd diff config 41 57\n  metcd diff --prefix app/ 10m"
+)]
 pub(crate) struct DiffArgs {
-    /// The key.
-    key: OsString,
-    /// Old revision.
-    from: u64,
-    /// New revision [default: the current revision].
-    to: Option<u64>,
+    /// The key, unless --prefix has a value. Then FROM and TO: revisions or times, such as 41, 10m or 2027-01-31T14:05:00Z [default of TO: now].
+    #[arg(value_name = "KEY FROM TO", required = true)]
+    words: Vec<OsString>,
+    #[command(flatten)]
+    prefix: PrefixFlag,
 }
 
 /// `metcd restore`
@@ -78,98 +59,58 @@ pub(crate) struct RestoreArgs {
     pub(in crate::cli) online: OnlineArgs,
 }
 
-pub(crate) async fn log(session: &Session, args: &LogArgs) -> Result<(), CliError> {
-    let keys = args.prefix.or_key(args.key.as_ref())?;
-    let mut options = HistoryOptions {
-        limit: Some(args.limit.min(1000)),
-        ..HistoryOptions::default()
-    };
-    let mut all = Vec::new();
-    loop {
-        let page = match &keys {
-            Keys::One(typed) => session.client.key_history(key(typed)?, &options).await?,
-            Keys::Prefix(typed) => session.client.history(&prefix(Some(typed)), &options).await?,
-        };
-        all.extend(page.changes);
-        let left = args.limit.saturating_sub(all.len() as u64);
-        if page.next.is_none() || left == 0 {
-            if all.is_empty() && session.format != Format::Json {
-                return Err(no_history(session, &keys).await);
-            }
-            show(session, all, page.next)?;
-            if page.next.is_none()
-                && session.format != Format::Json
-                && let Some(note) = compaction_note(session).await
-            {
-                output::warn(&format!("note: {note}"));
-            }
-            return Ok(());
-        }
-        // 1000 is the maximum page size of the server.
-        (options.before, options.limit) = (page.next, Some(left.min(1000)));
-    }
-}
-
-async fn no_history(session: &Session, keys: &Keys<'_>) -> CliError {
-    let what = match keys {
-        Keys::One(typed) => session.key_as_typed(bytes(typed)) + &missing::hint(session, bytes(typed), Lookup::History).await,
-        Keys::Prefix(typed) => format!("the prefix {}", session.key_as_typed(bytes(typed))),
-    };
-    let note = compaction_note(session).await.map(|note| format!(": {note}"));
-    CliError::NotMet(format!("no history for {what}{}", note.unwrap_or_default()))
-}
-
-/// An accident can have started before the oldest retained change.
-async fn compaction_note(session: &Session) -> Option<String> {
-    let oldest = session.client.member_status().await.ok()?.compacted_revision;
-    // The first change has revision 2.
-    (oldest > 2).then(|| format!("the history before revision {oldest} is compacted, so earlier changes are only in backups"))
-}
-
-fn show(session: &Session, changes: Vec<PastChange>, next: Option<u64>) -> Result<(), CliError> {
-    if session.format == Format::Json {
-        return output::json(&Changes { changes, next });
-    }
-    let mut table = Table::new(&["REVISION", "TIME", "USER", "CHANGE", "KEY", "VALUE"]);
-    let mut lines = String::new();
-    let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
-    for PastChange {
-        revision,
-        time,
-        user,
-        events,
-    } in &changes
-    {
-        for event in events {
-            let cells = [
-                revision.to_string(),
-                or_dash(time),
-                visible(or_dash(user).as_bytes(), false),
-                event.kind.name().to_owned(),
-                visible(&event.kv.key, false),
-                shortened(&event.kv.value),
-            ];
-            lines.push_str(cells.join("\t").trim_end());
-            lines.push('\n');
-            table.row(cells);
-        }
-    }
-    match session.format {
-        Format::Table => table.print()?,
-        Format::Plain | Format::Json => print(&lines)?,
-    }
-    // A reader would take the last line for the start of an accident.
-    if let Some(next) = next {
-        output::warn(&format!(
-            "note: changes before revision {next} can exist: raise --limit to see them"
-        ));
-    }
-    Ok(())
-}
-
 pub(crate) async fn diff(session: &Session, args: &DiffArgs) -> Result<(), CliError> {
-    let key = key(&args.key)?;
-    let (from, to) = (at(session, key, Some(args.from)).await?, at(session, key, args.to).await?);
+    let (keys, points) = match args.prefix.or_key(None) {
+        Ok(keys) => (keys, &args.words[..]),
+        Err(_) => (args.prefix.or_key(args.words.first())?, args.words.get(1..).unwrap_or_default()),
+    };
+    let (Keys::One(typed) | Keys::Prefix(typed)) = keys;
+    let (from, to) = match points {
+        [from] => (revision_of(session, bytes(typed), from).await?, None),
+        [from, to] => (
+            revision_of(session, bytes(typed), from).await?,
+            Some(revision_of(session, bytes(typed), to).await?),
+        ),
+        _ => {
+            return Err(CliError::usage(
+                "specify a key or --prefix PREFIX, then FROM and optionally TO: see --help",
+            ));
+        }
+    };
+    if let Keys::One(typed) = keys {
+        return diff_key(session, key(typed)?, from, to).await;
+    }
+    let ((old, _), (new, to)) = (
+        State::at(session, bytes(typed), Some(from)).await?,
+        State::at(session, bytes(typed), to).await?,
+    );
+    let differences = compare(old, new, |key| !key.has_equal_values()).await?;
+    warn_of_unmatched_wildcard(&Range::prefix(bytes(typed)), differences.len() as u64);
+    if session.format == Format::Json {
+        let changes = Vec::from_iter(differences.iter().map(Difference::to_json));
+        return output::json(&serde_json::json!({"from_revision": from, "to_revision": to, "changes": changes}));
+    }
+    differences.iter().try_for_each(Difference::print)
+}
+
+async fn revision_of(session: &Session, prefix: &[u8], typed: &OsString) -> Result<u64, CliError> {
+    let text = typed.to_string_lossy();
+    let time_ms = match Point::parse(&text).map_err(|why| CliError::Usage(format!("invalid value '{text}': {why}")))? {
+        Point::Revision(revision) => return Ok(revision),
+        Point::Time(moment) => moment.time_ms,
+    };
+    match revision_at(session, prefix, session.revision().await?, time_ms, &|| Ok(())).await? {
+        // Revision 1 is the empty store.
+        (revision, true) | (revision @ 1, false) => Ok(revision),
+        (oldest, false) => Err(CliError::Failed(format!(
+            "the history starts after {}: specify a revision, such as {oldest}",
+            format_time(time_ms)
+        ))),
+    }
+}
+
+async fn diff_key(session: &Session, key: &[u8], from: u64, to: Option<u64>) -> Result<(), CliError> {
+    let (from, to) = (at(session, key, Some(from)).await?, at(session, key, to).await?);
     if from.is_none() && to.is_none() {
         let hint = match missing::prefix_hint(session, key, Lookup::History).await {
             Some(hint) => format!(" ({hint} with metcd log)"),
@@ -181,26 +122,7 @@ pub(crate) async fn diff(session: &Session, args: &DiffArgs) -> Result<(), CliEr
     if session.format == Format::Json {
         return output::json(&serde_json::json!({"from": from, "to": to}));
     }
-    let text = |kv: &Option<KeyValue>| kv.as_ref().map_or_else(String::new, |kv| visible(&kv.value, true));
-    let name = |kv: &Option<KeyValue>| match kv {
-        Some(kv) => format!("{} (revision {})", visible(key, false), kv.mod_revision),
-        None => "/dev/null".to_owned(),
-    };
-    let (old, new) = (text(&from), text(&to));
-    let lines = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new);
-    // Values rarely have a trailing newline, so mention it only if it changed.
-    let is_told = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
-    let shown = lines
-        .unified_diff()
-        .header(&name(&from), &name(&to))
-        .missing_newline_hint(is_told)
-        .to_string();
-    let values = [&from, &to].map(|kv| kv.as_ref().map(|kv| &kv.value));
-    if shown.is_empty() && values[0] != values[1] {
-        // The escaped texts are equal. Report the difference as `diff` does for binary files.
-        return print(&format!("Values {} and {} differ\n", name(&from), name(&to)));
-    }
-    print(&shown)
+    Difference { old: from, new: to }.print()
 }
 
 /// Reads a key at a revision. A compacted revision works if the version of that time survived the compaction, because `log` lists that
@@ -301,7 +223,7 @@ pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         if is_unchanged {
             summary.unchanged += 1;
         } else {
-            let effect = if now.is_some() { Effect::Overwrite } else { Effect::Create };
+            let effect = Effect::of(now.is_some(), true);
             effect.print(session, key)?;
             summary.count(effect);
         }

@@ -9,7 +9,9 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Server commands", &["serve", "witness", "etcd", "config"]),
     (
         "Key commands",
-        &["put", "get", "del", "ls", "watch", "txn", "log", "diff", "restore"],
+        &[
+            "put", "get", "del", "ls", "watch", "txn", "log", "diff", "sync", "revert", "restore",
+        ],
     ),
     ("Coordination commands", &["lease", "lock", "elect"]),
     ("Cluster commands", &["status", "health", "member", "leader", "compact", "hash"]),

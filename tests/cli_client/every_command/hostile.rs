@@ -39,7 +39,12 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("quota list", r#"each $c"#),
     ("quota remove", r#"m $c "$K""#),
     ("log", r#"each $c "$K""#),
-    ("diff", r#"m $c "$K" 2"#),
+    ("diff", r#"m $c "$K" 2; each $c --prefix v 1; m log --prefix v --patch"#),
+    (
+        "sync",
+        r#"mkdir source; echo "$V" > "source/$K"; each $c source --prefix "$K/" --dry-run; m $c "$K"x --prefix a/"#,
+    ),
+    ("revert", r#"each $c 2 --dry-run"#),
     ("txn", r#"each $c '{"then":[{"get":{"prefix":"v"}}]}'; m $c "{\"$N\":1}""#),
     ("lease show", r#"each $c $lease"#),
     ("export", r#"m $c; m $c --file "$K""#),

@@ -64,6 +64,26 @@ pub(super) const CASES: &[Case] = &[
         |stage| stage.fails(1, &["diff", "stage/a", "1"], "(compacted)"),
     ),
     (
+        "sync",
+        |stage| {
+            let done = stage.server().metcd_with(&["sync", "-", "--prefix=synced/"], br#"{"a":"1"}"#);
+            assert!(done.text().contains("1 created"), "{}", done.stderr);
+        },
+        |stage| stage.fails(1, &["sync", "missing.env", "--prefix=synced/"], "cannot read"),
+    ),
+    (
+        "revert",
+        |stage| {
+            let put = stage.ok(&["put", "reverted", "1"]);
+            assert!(
+                stage
+                    .ok(&["revert", put.trim().trim_start_matches("revision ")])
+                    .contains("1 deleted")
+            );
+        },
+        |stage| stage.fails(1, &["revert", FUTURE], "(future_revision)"),
+    ),
+    (
         "restore",
         |stage| {
             let old = stage.ok(&["put", "restored", "old"]);

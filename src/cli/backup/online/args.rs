@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::{Arg, Args};
 use metcd_server::backup::{Target, format_time};
 
-use super::moment::Moment;
+use crate::cli::changes::moment::Moment;
 use crate::cli::client::ClientArgs;
 use crate::cli::io::output::warn;
 

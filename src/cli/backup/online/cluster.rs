@@ -4,7 +4,6 @@ use bytes::Bytes;
 use metcd_client::{ClientError, ListOptions, Page, Range};
 use metcd_core::state::command::KeySpan;
 use metcd_core::state::outcome::KeyValue;
-use metcd_server::api::MAX_KEY_BYTES;
 use metcd_storage::progress::Progress;
 use tokio::runtime::Runtime;
 
@@ -12,6 +11,7 @@ use super::args::OnlineArgs;
 use super::copy::{CopyWriter, KeyCopy};
 use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
+use crate::cli::changes::guard::key_after;
 use crate::cli::client::{ClientArgs, Session, advice, runtime};
 use crate::cli::io::output::warn;
 use crate::cli::keys::consent;
@@ -174,14 +174,6 @@ pub(super) struct UnreadKeys {
     range: Range,
     /// Continues the list of the previous page, at its revision.
     token: Option<String>,
-}
-
-/// Returns the next possible key, if there is one. The server rejects a range that starts with a longer key than it can store.
-fn key_after(key: &[u8]) -> Option<Vec<u8>> {
-    if key.len() < MAX_KEY_BYTES {
-        return Some([key, &[0]].concat());
-    }
-    KeySpan::prefix(key).end.map(|end| end.to_vec())
 }
 
 /// Stands for a current value, which is only compared.

@@ -2,23 +2,26 @@
 
 use bytes::Bytes;
 use metcd_client::ClientError;
-use metcd_server::backup::Target;
+use metcd_server::backup::{Target, format_time};
 
 use super::args::OnlineArgs;
 use super::cluster::{Cluster, UnreadKeys};
-use super::moment::{OTHER_SOURCES, revision_at};
 use super::plan::{Coverage, OldKeys};
 use super::write;
 use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
+use crate::cli::changes::moment::revision_at;
 use crate::cli::client::ClientArgs;
+
+const OTHER_SOURCES: &str =
+    "use `metcd snapshot restore FILE --prefix PREFIX --into URL`, or `metcd backup restore BACKUP --prefix PREFIX --into URL`";
 
 pub(in crate::cli) fn run(client: &ClientArgs, args: &OnlineArgs) -> Result<(), CliError> {
     Interrupt::guard(|interrupt| {
         let cluster = Cluster::connect(client, args, interrupt)?;
         let revision = match args.target() {
             Target::Revision(revision) => revision,
-            Target::Time(time_ms) => revision_at(&cluster, time_ms)?,
+            Target::Time(time_ms) => revision_of_time(&cluster, time_ms)?,
             Target::Latest => cluster.start_revision,
         };
         // The next compaction can remove the old keys, so they are copied first.
@@ -34,6 +37,24 @@ pub(in crate::cli) fn run(client: &ClientArgs, args: &OnlineArgs) -> Result<(), 
         };
         write::run(&cluster, old, cluster.copy_current_keys()?)
     })
+}
+
+fn revision_of_time(cluster: &Cluster<'_>, time_ms: u64) -> Result<u64, CliError> {
+    let check_interrupt = || Ok(cluster.interrupt.check()?);
+    match cluster.runtime.block_on(revision_at(
+        &cluster.session,
+        cluster.prefix,
+        cluster.start_revision,
+        time_ms,
+        &check_interrupt,
+    ))? {
+        (revision, true) => Ok(revision),
+        (oldest, false) => Err(CliError::Failed(format!(
+            "the history has no readable change at or before {}. Specify --revision, such as {oldest} for the state before \
+             the oldest change with a time, or {OTHER_SOURCES}",
+            format_time(time_ms)
+        ))),
+    }
 }
 
 fn explain(error: ClientError) -> CliError {

@@ -19,7 +19,6 @@ pub(in crate::cli) mod args;
 pub(super) mod cluster;
 pub(super) mod copy;
 pub(in crate::cli) mod history;
-pub(in crate::cli) mod moment;
 pub(in crate::cli) mod no_space;
 pub(super) mod plan;
 pub(in crate::cli) mod snapshot;

@@ -6,9 +6,9 @@ use super::args::OnlineArgs;
 use super::cluster::Cluster;
 use super::plan::OldKeys;
 use crate::cli::CliError;
+use crate::cli::changes::space::Shortfall;
 use crate::cli::client::Session;
 use crate::cli::client::args::prefix_flag;
-use crate::cli::import::space::Shortfall;
 use crate::cli::io::output::argument;
 use crate::cli::keys::consent::confirmed_prefix_flag;
 

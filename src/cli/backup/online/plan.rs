@@ -8,8 +8,9 @@ use super::cluster::{Cluster, digest};
 use super::copy::KeyCopy;
 use super::summary::Summary;
 use crate::cli::CliError;
-use crate::cli::import::batch::{Batch, Change, Write};
-use crate::cli::import::preview::Effect;
+use crate::cli::changes::batch::{Batch, Change, Write};
+use crate::cli::changes::compare::take_lowest;
+use crate::cli::changes::show::Effect;
 
 /// The keys of the prefix at the restored moment.
 pub(in crate::cli::backup) struct OldKeys {
@@ -89,11 +90,10 @@ impl<'a> Plan<'a> {
             self.cluster.interrupt.check()?;
             self.progress
                 .reach(self.old.keys.count - self.old.keys.unread + self.live.count - self.live.unread);
-            let old = self.next_old.take_if(|kv| kv.key == key);
+            let (old, live) = take_lowest(&mut self.next_old, &mut self.next_live, |kv| &kv.key);
             if old.is_some() {
                 self.next_old = self.old.keys.next_key()?;
             }
-            let live = self.next_live.take_if(|kv| kv.key == key);
             if live.is_some() {
                 self.next_live = self.live.next_key()?;
             }
@@ -141,11 +141,7 @@ impl<'a> Plan<'a> {
             _ if is_concurrent => summary.kept_busy.add(&key),
             _ if is_newer && !self.old.coverage.is_moment_chosen => summary.kept_newer.add(&key),
             _ => {
-                let effect = match (&old, live) {
-                    (None, _) => Effect::Delete,
-                    (Some(_), None) => Effect::Create,
-                    (Some(_), Some(_)) => Effect::Overwrite,
-                };
+                let effect = Effect::of(live.is_some(), old.is_some());
                 return Some(Write {
                     key,
                     change: old.map_or(Change::Delete, |old| Change::Put {

@@ -1,46 +1,13 @@
 //! The result of an online restore, and its messages.
 
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use super::plan::Planned;
 use crate::cli::CliError;
+use crate::cli::changes::batch::{KeyResult, Write};
+use crate::cli::changes::show::{Effect, Keys};
 use crate::cli::client::Session;
-use crate::cli::import::batch::{KeyResult, Write};
-use crate::cli::import::preview::Effect;
-use crate::cli::io::output::{argument, warn};
-
-/// Number of keys that a message names.
-const NAMED: usize = 5;
-
-/// A number of keys, with the first names. Serialized as the number.
-#[derive(Debug, Default)]
-pub(super) struct Keys {
-    count: u64,
-    names: Vec<String>,
-}
-
-impl Keys {
-    pub(super) fn add(&mut self, key: &[u8]) {
-        self.count += 1;
-        if self.names.len() < NAMED {
-            self.names.push(argument(key));
-        }
-    }
-
-    /// Prints `LEVEL: N keys (NAMES) TEXT` unless there are none.
-    fn report(&self, level: &str, text: &str) {
-        if self.count > 0 {
-            let more = if self.count > NAMED as u64 { ", …" } else { "" };
-            warn(&format!("{level}: {} keys ({}{more}) {text}", self.count, self.names.join(", ")));
-        }
-    }
-}
-
-impl Serialize for Keys {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_u64(self.count)
-    }
-}
+use crate::cli::io::output::warn;
 
 /// Numbers of keys.
 #[derive(Debug, Default, Serialize)]

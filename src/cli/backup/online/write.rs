@@ -10,9 +10,9 @@ use super::no_space::{self, NOTHING_WRITTEN};
 use super::plan::{OldKeys, Plan};
 use super::summary::Summary;
 use crate::cli::CliError;
+use crate::cli::changes::batch::{BatchWriter, KeyResult};
+use crate::cli::changes::space::{Shortfall, Space};
 use crate::cli::client::args::{prefix_flag, warn_of_wildcard};
-use crate::cli::import::batch::{BatchWriter, KeyResult};
-use crate::cli::import::space::{Shortfall, Space};
 use crate::cli::io::output::{argument, warn};
 use crate::cli::keys::{consent, undo};
 

@@ -27,7 +27,7 @@ use super::source::{Page, Source, Span, Watch, WatchMessage};
 use super::target::{Changes, Target, Written};
 use super::verify::{KeySample, KeySet};
 use crate::cli::CliError;
-use crate::cli::import::batch::Change;
+use crate::cli::changes::batch::Change;
 use crate::cli::keys::kv::shortened;
 
 /// Limits of a batch of changes.

@@ -59,7 +59,7 @@ const HEADING: &str = "With --from-etcd";
 #[derive(Debug, Args)]
 pub(super) struct LiveArgs {
     /// Copy keys and leases from a running etcd or kine, then follow its changes until Ctrl-C. Takes comma-separated client URLs.
-    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format", "encoding", "delimiter", "header_line"])]
     pub(super) from_etcd: Option<String>,
     /// Import only keys with this prefix. The formats env and properties put it before each name instead.
     #[arg(long, value_name = "PREFIX")]

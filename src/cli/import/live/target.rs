@@ -12,8 +12,8 @@ use tokio::time::sleep;
 
 use super::report::Report;
 use crate::cli::CliError;
+use crate::cli::changes::batch::{Batch, BatchWriter, Change, KeyResult, Write};
 use crate::cli::client::advice;
-use crate::cli::import::batch::{Batch, BatchWriter, Change, KeyResult, Write};
 
 /// Maximum number of transactions in flight.
 const TXNS_AT_ONCE: usize = 8;

@@ -88,6 +88,19 @@ impl StateReader {
         Ok(HistoryPage { revision, changes, next })
     }
 
+    /// Returns the number of events of a revision, for all keys. Returns `None` if a compaction can have deleted some of them.
+    pub fn total_events(&self, revision: u64) -> Result<Option<u64>, ReadError> {
+        let (first, last) = (row_key(revision, 0), row_key(revision, u32::MAX));
+        let range = (Bound::Included(&first[..]), Bound::Included(&last[..]));
+        let mut total = 0;
+        try_scan(&*self.shared.store, Table::Revision, range, Order::Desc, |key, _| {
+            let (_, position) = split_row_key(key).ok_or_else(corrupt_row_key)?;
+            total = u64::from(position) + 1;
+            Ok(ControlFlow::Break(()))
+        })?;
+        Ok((revision > self.shared.compacted_revision()).then_some(total))
+    }
+
     fn keep_history(&self) -> Result<Kept, ReadError> {
         loop {
             let (compacted, oldest_changes) = self

@@ -23,6 +23,7 @@ const MAX_PAGE_BYTES: usize = 8 << 20;
 pub(crate) struct ChangesOptions {
     query: HistoryQuery,
     with_values: bool,
+    with_totals: bool,
 }
 
 impl FromQuery for ChangesOptions {
@@ -32,6 +33,7 @@ impl FromQuery for ChangesOptions {
         let limit = params.number("limit")?.unwrap_or(DEFAULT_LIMIT);
         let before = params.revision("before")?;
         let want_prev = params.flag("prev")?;
+        let with_totals = params.flag("totals")?;
         let with_values = match params.bytes("values").as_deref() {
             None | Some(b"true") => true,
             Some(b"false") => false,
@@ -48,16 +50,24 @@ impl FromQuery for ChangesOptions {
             want_prev,
             max_bytes: MAX_PAGE_BYTES,
         };
-        Ok(ChangesOptions { query, with_values })
+        Ok(ChangesOptions {
+            query,
+            with_values,
+            with_totals,
+        })
     }
 }
 
 /// `GET /v1/changes`
 pub(crate) async fn changes(State(api): State<Api>, caller: Reader, Query(options): Query<ChangesOptions>) -> Reply {
-    let ChangesOptions { query, with_values } = options;
-    let encode = move |page| respond_with_page(&page, with_values);
+    let ChangesOptions {
+        query,
+        with_values,
+        with_totals,
+    } = options;
+    let encode = move |page, totals| respond_with_page(&page, totals, with_values);
     let prev_values = if with_values { PrevValues::Loaded } else { PrevValues::Omitted };
-    Ok(api.history(&caller.context(), query, prev_values, encode).await?)
+    Ok(api.history(&caller.context(), query, prev_values, with_totals, encode).await?)
 }
 
 #[derive(Serialize)]
@@ -74,6 +84,8 @@ struct ChangeJson<'a> {
     time: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     user: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    total_events: Option<u64>,
     events: Vec<EventJson<'a>>,
 }
 
@@ -97,11 +109,12 @@ enum KeyChange<'a> {
     },
 }
 
-fn respond_with_page(page: &HistoryPage, with_values: bool) -> Response {
-    let changes = page.changes.iter().map(|past| ChangeJson {
+fn respond_with_page(page: &HistoryPage, totals: Vec<Option<u64>>, with_values: bool) -> Response {
+    let changes = page.changes.iter().zip(totals).map(|(past, total_events)| ChangeJson {
         revision: past.change.revision,
         time: past.time_ms.and_then(rfc_3339),
         user: past.user.as_deref(),
+        total_events,
         events: past.change.events.iter().map(|event| describe(event, with_values)).collect(),
     });
     let body = PageJson {

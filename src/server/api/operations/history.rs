@@ -1,7 +1,7 @@
 //! Reads for browsing: folder listings and change history.
 
 use metcd_core::state::folders::{FolderPage, FolderQuery};
-use metcd_core::state::history::{HistoryPage, HistoryQuery};
+use metcd_core::state::history::{HistoryPage, HistoryQuery, PastChange};
 use metcd_core::state::reader::StateReader;
 use metcd_core::state::watch::PrevValues;
 
@@ -28,17 +28,30 @@ impl Api {
         self.0.access.page(context, Request::Range(&span), read, memory, encode).await
     }
 
-    /// Lists the retained changes in a key range, newest first.
+    /// Lists the retained changes in a key range, newest first. With `with_totals`, `encode` also gets the number of all events of each revision.
     pub(crate) async fn history<T: Send + 'static>(
         &self,
         context: &Context<'_>,
         query: HistoryQuery,
         prev_values: PrevValues,
-        encode: impl FnOnce(HistoryPage) -> T + Send + 'static,
+        with_totals: bool,
+        encode: impl FnOnce(HistoryPage, Vec<Option<u64>>) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
         let span = query.span.clone();
-        let read = move |reader: &StateReader| reader.history_with(&query, prev_values);
-        let memory = |page: &HistoryPage| {
+        let read = move |reader: &StateReader| {
+            let page = reader.history_with(&query, prev_values)?;
+            let total = |past: &PastChange| {
+                if with_totals {
+                    reader.total_events(past.change.revision)
+                } else {
+                    Ok(None)
+                }
+            };
+            let totals = page.changes.iter().map(total).collect::<Result<Vec<_>, _>>()?;
+            Ok((page, totals))
+        };
+        let encode = move |(page, totals)| encode(page, totals);
+        let memory = |(page, _): &(HistoryPage, Vec<Option<u64>>)| {
             let events = page.changes.iter().flat_map(|past| past.change.events.iter());
             memory_of(events.flat_map(|event| event.prev.iter().chain([&event.kv])))
         };

@@ -79,6 +79,12 @@ pub(in crate::cli) struct Shortfall {
     pub(in crate::cli) can_compaction_help: bool,
 }
 
+impl From<Shortfall> for crate::cli::CliError {
+    fn from(Shortfall { cause, remedy, .. }: Shortfall) -> Self {
+        Self::Failed(format!("{cause}: {remedy}"))
+    }
+}
+
 impl Shortfall {
     /// Recognizes a rejected write, and drops the server's advice to compact the history.
     pub(in crate::cli) fn of_error(session: &Session, error: &ClientError) -> Option<Shortfall> {
@@ -144,7 +150,7 @@ impl Space {
         Space::default().with_limits(session).await
     }
 
-    pub(super) async fn read_for_import(session: &Session) -> Space {
+    pub(in crate::cli) async fn read_for_import(session: &Session) -> Space {
         let space = Space {
             is_for_import: true,
             ..Space::default()
@@ -209,7 +215,7 @@ impl Space {
     }
 
     /// Adds a transaction of an import, which can be its last. `is_lasting` selects the puts whose space no compaction frees.
-    pub(super) fn add_import<T>(&mut self, batch: &Batch<T>, mut is_lasting: impl FnMut(&Write<T>) -> bool) {
+    pub(in crate::cli) fn add_import<T>(&mut self, batch: &Batch<T>, mut is_lasting: impl FnMut(&Write<T>) -> bool) {
         let before = self.growth_of_store().map_or(0, |growth| growth.total_bytes);
         for write in batch.writes() {
             self.add_write(&write.key, write.change.value().map(|value| &value[..]), is_lasting(write));
@@ -220,7 +226,7 @@ impl Space {
     }
 
     /// Whether the verdict on an import depends on [the values that it overwrites](Self::add_overwritten).
-    pub(super) async fn needs_overwritten(&self, session: &Session) -> bool {
+    pub(in crate::cli) async fn needs_overwritten(&self, session: &Session) -> bool {
         !self.cannot_fit_alone() && (self.memory_depends_on_overwritten() || self.cannot_fit_beside_others(session).await)
     }
 
@@ -232,7 +238,7 @@ impl Space {
     }
 
     /// Adds the current versions of keys that [`add_import`](Self::add_import) has added. New keys have none.
-    pub(super) fn add_overwritten(&mut self, current: &[KeyValue]) {
+    pub(in crate::cli) fn add_overwritten(&mut self, current: &[KeyValue]) {
         // A key that was deleted since an earlier scan would count as one that stays.
         self.limits.iter_mut().for_each(|limit| limit.usage = OnceCell::new());
         let total_bytes = self.overwritten_bytes.get_or_insert(0);
@@ -249,7 +255,7 @@ impl Space {
     }
 
     /// Makes the verdict presume that an import overwrites all keys.
-    pub(super) fn forget_overwritten(&mut self) {
+    pub(in crate::cli) fn forget_overwritten(&mut self) {
         self.overwritten_bytes = None;
     }
 

@@ -1,30 +1,25 @@
-//! `--at`: parses a time, and finds its revision in the history.
+//! Parses a time, and finds its revision in the history.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use metcd_client::{ClientError, HistoryOptions, KeyValue, ListOptions, Range};
-use metcd_server::backup::format_time;
 use metcd_server::config::units::read_duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::cluster::Cluster;
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::io::output::warn;
 
-pub(super) const OTHER_SOURCES: &str =
-    "use `metcd snapshot restore FILE --prefix PREFIX --into URL`, or `metcd backup restore BACKUP --prefix PREFIX --into URL`";
-
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Moment {
-    pub(super) time_ms: u64,
+pub(in crate::cli) struct Moment {
+    pub(in crate::cli) time_ms: u64,
     /// The time depends on the start of the command.
-    pub(super) is_relative: bool,
+    pub(in crate::cli) is_relative: bool,
 }
 
 impl Moment {
-    pub(super) fn parse(text: &str) -> Result<Moment, &'static str> {
+    pub(in crate::cli) fn parse(text: &str) -> Result<Moment, &'static str> {
         let relative = time_ago(text.trim());
         let time_ms = relative.or_else(|| time_ms(text.trim())).ok_or(
             "write the date, the time and the time zone, like 2027-01-31T14:05:00Z or 2027-01-31T15:05+01:00, or an age, like 10m",
@@ -48,7 +43,7 @@ fn time_ago(text: &str) -> Option<u64> {
 }
 
 /// Parses RFC 3339, also without seconds and with other forms of the zone. The zone is required, because a guess could restore the wrong hour.
-fn time_ms(text: &str) -> Option<u64> {
+pub(in crate::cli) fn time_ms(text: &str) -> Option<u64> {
     let text = text.to_ascii_uppercase();
     let (date, rest) = text.split_at_checked("2027-01-31T".len())?;
     let (clock, zone) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c))?);
@@ -70,22 +65,46 @@ struct Change {
     time_ms: Option<u64>,
 }
 
-/// Returns the revision that was current at a time.
-pub(super) fn revision_at(cluster: &Cluster<'_>, limit_ms: u64) -> Result<u64, CliError> {
+/// A revision or a time.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::cli) enum Point {
+    Revision(u64),
+    Time(Moment),
+}
+
+impl Point {
+    pub(in crate::cli) fn parse(text: &str) -> Result<Point, String> {
+        let time = |_| {
+            Moment::parse(text)
+                .map(Point::Time)
+                .map_err(|how| format!("expected a revision or a time: {how}"))
+        };
+        text.parse().map(Point::Revision).or_else(time)
+    }
+}
+
+/// Returns the revision that was current at a time, and true. If the history starts later, returns its first state, and false.
+pub(in crate::cli) async fn revision_at(
+    session: &Session,
+    prefix: &[u8],
+    current: u64,
+    limit_ms: u64,
+    check_interrupt: &dyn Fn() -> Result<(), CliError>,
+) -> Result<(u64, bool), CliError> {
     // The changes of all keys also date a prefix whose last good change is compacted.
     let all = Range::prefix("");
-    let range = match cluster.runtime.block_on(cluster.session.client.count(&all, None)) {
+    let range = match session.client.count(&all, None).await {
         Ok(_) => all.clone(),
-        Err(error) if error.code() == Some("permission_denied") => Range::prefix(cluster.prefix),
+        Err(error) if error.code() == Some("permission_denied") => Range::prefix(prefix),
         Err(error) => return Err(error.into()),
     };
     // Bisects: no change up to `early` is known to be late, and the first late change is at most `late`.
-    let (mut early, mut late) = (0_u64, cluster.start_revision + 1);
+    let (mut early, mut late) = (0_u64, current + 1);
     let mut is_dated = false;
     while early + 1 < late {
-        cluster.interrupt.check()?;
+        check_interrupt()?;
         let middle = early.midpoint(late);
-        match last_change(cluster, &range, middle)? {
+        match last_change(session, &range, middle).await? {
             Some(change) if change.time_ms > Some(limit_ms) => late = change.revision,
             change => {
                 early = middle;
@@ -94,25 +113,18 @@ pub(super) fn revision_at(cluster: &Cluster<'_>, limit_ms: u64) -> Result<u64, C
         }
     }
     // The user of one prefix cannot date the compaction, but can date the values that have survived it.
-    if !is_dated && range != all && cluster.runtime.block_on(has_only_older_values(cluster, early, limit_ms))? {
+    if !is_dated && range != all && has_only_older_values(session, prefix, early, limit_ms, check_interrupt).await? {
         warn(
-            "warning: this user cannot read when the history starts. If --at is earlier, keys that were deleted in between can be missing",
+            "warning: this user cannot read when the history starts. If the time is earlier, keys that were deleted in between can be missing",
         );
-        return Ok(early);
+        return Ok((early, true));
     }
     // Otherwise, a compacted change or one without a time can also be late.
-    if !is_dated {
-        return Err(CliError::Failed(format!(
-            "the history has no readable change at or before {}. Specify --revision, such as {early} for the state before \
-             the oldest change with a time, or {OTHER_SOURCES}",
-            format_time(limit_ms)
-        )));
-    }
-    Ok(early)
+    Ok((early, is_dated))
 }
 
 /// Returns the last retained change of a range up to a revision.
-fn last_change(cluster: &Cluster<'_>, range: &Range, revision: u64) -> Result<Option<Change>, ClientError> {
+async fn last_change(session: &Session, range: &Range, revision: u64) -> Result<Option<Change>, ClientError> {
     let mut before = Some(revision + 1);
     while before.is_some() {
         let options = HistoryOptions {
@@ -121,7 +133,7 @@ fn last_change(cluster: &Cluster<'_>, range: &Range, revision: u64) -> Result<Op
             keys_only: true,
             prev: false,
         };
-        let page = cluster.runtime.block_on(cluster.session.client.history(range, &options))?;
+        let page = session.client.history(range, &options).await?;
         if let Some(change) = page.changes.first() {
             return Ok(Some(Change {
                 revision: change.revision,
@@ -134,7 +146,13 @@ fn last_change(cluster: &Cluster<'_>, range: &Range, revision: u64) -> Result<Op
 }
 
 /// Returns whether the prefix has keys at a revision, and all of them had their values at a time.
-async fn has_only_older_values(cluster: &Cluster<'_>, revision: u64, limit_ms: u64) -> Result<bool, CliError> {
+async fn has_only_older_values(
+    session: &Session,
+    prefix: &[u8],
+    revision: u64,
+    limit_ms: u64,
+    check_interrupt: &dyn Fn() -> Result<(), CliError>,
+) -> Result<bool, CliError> {
     let mut options = ListOptions {
         revision: Some(revision),
         keys_only: true,
@@ -142,8 +160,8 @@ async fn has_only_older_values(cluster: &Cluster<'_>, revision: u64, limit_ms: u
     };
     let mut newest: Option<KeyValue> = None;
     loop {
-        cluster.interrupt.check()?;
-        let page = match cluster.session.client.list(&Range::prefix(cluster.prefix), &options).await {
+        check_interrupt()?;
+        let page = match session.client.list(&Range::prefix(prefix), &options).await {
             Err(error) if error.code() == Some("compacted") => return Ok(false),
             page => page?,
         };
@@ -154,7 +172,7 @@ async fn has_only_older_values(cluster: &Cluster<'_>, revision: u64, limit_ms: u
         }
     }
     let Some(newest) = newest else { return Ok(false) };
-    Ok(revision_of_key_at(&cluster.session, &newest.key, limit_ms).await? == Some(newest.mod_revision))
+    Ok(revision_of_key_at(session, &newest.key, limit_ms).await? == Some(newest.mod_revision))
 }
 
 /// Returns the last change of a key up to a time. Unlike the history of a range, that of a key has the version that survived a compaction.

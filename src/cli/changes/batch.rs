@@ -1,4 +1,4 @@
-//! Writes many keys in transactions that fit the limits of the server. Used by both kinds of `metcd import` and by the online restore.
+//! Writes many keys in transactions that fit the limits of the server. Used by `import`, the online restore and `sync --batches`.
 //!
 //! The limits are not published, and members can have different limits. A transaction that the server rejects for its size, or whose
 //! comparison fails, is therefore split in half. A single key is sent as a raw value, so each value that `metcd put` can write is accepted.
@@ -13,7 +13,7 @@ use metcd_client::{Client, ClientError, Condition, Outcome, PutOptions, delete_o
 use metcd_server::api::MAX_KEY_BYTES;
 use serde_json::{Value, json};
 
-/// Keys per batch, below the default of `limits.max_txn_ops`.
+/// Keys per batch, below the default of `limits.max_txn_ops` with etcd's flags and before 0.9.0.
 const BATCH_KEYS: usize = 100;
 /// Bytes per batch, below the default of `limits.max_request_bytes` even if JSON escapes every byte.
 const BATCH_BYTES: usize = 1 << 20;
@@ -66,7 +66,7 @@ impl<T> Write<T> {
     }
 
     /// Rejects a long key as the server does. A much longer key does not fit in a URL.
-    pub(super) fn check_key(&self) -> Result<(), String> {
+    pub(in crate::cli) fn check_key(&self) -> Result<(), String> {
         let bytes = self.key.len();
         if bytes > MAX_KEY_BYTES {
             return Err(format!(
@@ -76,14 +76,12 @@ impl<T> Write<T> {
         Ok(())
     }
 
-    fn comparison(&self) -> Option<Value> {
-        let mut comparison = json!({"target": "mod_revision", "op": "=", "value": self.expected_revision?});
-        metcd_client::v1::set_bytes(&mut comparison, "key", &self.key);
-        Some(comparison)
+    pub(super) fn comparison(&self) -> Option<Value> {
+        Some(has_revision(&self.key, self.expected_revision?))
     }
 
     /// Returns `None` if a transaction cannot express the change.
-    fn operation(&self) -> Option<Value> {
+    pub(super) fn operation(&self) -> Option<Value> {
         match &self.change {
             Change::Delete => Some(delete_operation(&self.key)),
             Change::Expiring { .. } => None,
@@ -96,6 +94,13 @@ impl<T> Write<T> {
             }
         }
     }
+}
+
+/// Returns the comparison of a key's `mod_revision`, which is 0 if the key does not exist.
+pub(in crate::cli) fn has_revision(key: &[u8], revision: u64) -> Value {
+    let mut comparison = json!({"target": "mod_revision", "op": "=", "value": revision});
+    metcd_client::v1::set_bytes(&mut comparison, "key", key);
+    comparison
 }
 
 /// Writes of distinct keys, which can be applied in any order.
@@ -120,7 +125,7 @@ impl<T> Batch<T> {
     }
 
     /// Keeps the writes for which `keep` returns true. Calls it in their order.
-    pub(super) fn retain(&mut self, keep: impl FnMut(&Write<T>) -> bool) {
+    pub(in crate::cli) fn retain(&mut self, keep: impl FnMut(&Write<T>) -> bool) {
         self.writes.retain(keep);
         self.bytes = self.writes.iter().map(Write::bytes).sum();
     }
@@ -174,7 +179,7 @@ impl BatchWriter {
     }
 
     /// Whether this writer or a clone can have changed a key.
-    pub(super) fn has_sent(&self) -> bool {
+    pub(in crate::cli) fn has_sent(&self) -> bool {
         self.has_sent.load(Ordering::Relaxed)
     }
 
@@ -298,7 +303,7 @@ async fn outlast_compaction<T, F: Future<Output = Result<T, ClientError>>>(reque
 }
 
 /// Also covers the limits of a proxy.
-fn is_too_large(error: &ClientError) -> bool {
+pub(super) fn is_too_large(error: &ClientError) -> bool {
     error.problem().is_some_and(|problem| matches!(problem.status, 413 | 414))
 }
 

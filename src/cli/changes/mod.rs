@@ -1,0 +1,10 @@
+//! Compares two states of keys, shows the difference, and applies it in guarded transactions.
+//!
+//! `sync`, `revert`, `diff`, `log`, `import` and each restore share these modules.
+
+pub(super) mod batch;
+pub(super) mod compare;
+pub(super) mod guard;
+pub(super) mod moment;
+pub(super) mod show;
+pub(super) mod space;

@@ -1,0 +1,63 @@
+//! Reads a file of settings as the source of `metcd sync`.
+
+use std::collections::HashMap;
+
+use metcd_client::KeyValue;
+
+use super::input::Input;
+use super::json::InputError;
+use super::lists::Item;
+use super::repeats::Overridden;
+use super::{FileFormat, InputArgs, Source, before_any_write};
+use crate::cli::CliError;
+use crate::cli::io::output::warn;
+
+impl InputArgs {
+    /// Returns the last value of each name, with `prefix` before the name.
+    pub(in crate::cli) fn read_settings(&self, prefix: &[u8]) -> Result<Vec<KeyValue>, CliError> {
+        if self.format.is_some_and(|format| !format.has_settings()) {
+            return Err(CliError::usage(
+                "a sync reads settings: use --format env, properties, json-map or csv",
+            ));
+        }
+        let mut input = Input::open(&self.file)?;
+        let format = Some(self.format_of(&input)?).filter(|format| format.has_settings());
+        input.read_settings()?;
+        let (mut warnings, mut overridden, mut settings) = (Vec::new(), Overridden::default(), HashMap::new());
+        let mut source = self.parse(format.unwrap_or(FileFormat::JsonMap), input.reader()?, &mut warnings)?;
+        while let Some((line, item)) = source.next().map_err(before_any_write)? {
+            let Item::Entry(entry) = item else { continue };
+            if entry.key.is_empty() || entry.ttl.is_some() || entry.had_lease {
+                return Err(before_any_write(InputError::new(
+                    line,
+                    "a sync needs a name, and supports no ttl or lease",
+                )));
+            }
+            let key = [prefix, &entry.key].concat();
+            if let Some((earlier, _)) = settings.insert(entry.key, (line, entry.value.unwrap_or_default())) {
+                overridden.add(&key, earlier, line);
+            }
+        }
+        // The fields of an export would replace all keys of the prefix.
+        let has = |names: &[&str; 2]| names.iter().all(|name| settings.contains_key(name.as_bytes()));
+        if format.is_none() && [["key", "value"], ["key", "value_base64"], ["end", "count"]].iter().any(has) {
+            let name = &input.name;
+            return Err(CliError::Failed(format!(
+                "{name} looks like an export: use `metcd import`, or --format json-map if it has settings"
+            )));
+        }
+        if let Source::Flat(flat) = &source {
+            warnings.extend(flat.warnings());
+        }
+        warnings
+            .into_iter()
+            .chain(overridden.warnings())
+            .for_each(|warning| warn(&format!("warning: {warning}")));
+        let key_value = |(name, (_, value)): (Vec<u8>, _)| KeyValue {
+            key: [prefix, &name].concat(),
+            value,
+            ..KeyValue::default()
+        };
+        Ok(settings.into_iter().map(key_value).collect())
+    }
+}

@@ -3,7 +3,7 @@
 import { call, unchanged, write } from './api.js';
 import { bytesOf, field, urlOf } from './bytes.js';
 
-/** Keys per page and transaction, below the default of `limits.max_txn_ops`. */
+/** Keys per page and transaction, below the default of `limits.max_txn_ops` with etcd's command line. */
 const BATCH_KEYS = 100;
 /** Bytes of values per transaction, below the default of `limits.max_request_bytes` even if JSON escapes every byte. */
 const BATCH_BYTES = 1 << 20;

@@ -82,7 +82,11 @@ fn a_full_store_accepts_writes_after_deletes_and_compaction() {
 #[test]
 fn writes_over_a_limit_are_not_proposed() {
     const TIMES: u64 = 100;
-    let server = Server::start_with(&["limits.max_store_bytes=100KiB", "limits.max_value_bytes=1KiB"]);
+    let server = Server::start_with(&[
+        "limits.max_store_bytes=100KiB",
+        "limits.max_value_bytes=1KiB",
+        "limits.max_txn_ops=128",
+    ]);
     let last_index = || server.get("/status").json()["wal"]["last_index"].as_u64().unwrap();
     let costs_nothing = |what: &str, rejected: &dyn Fn(u64)| {
         let before = last_index();

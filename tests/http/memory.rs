@@ -204,6 +204,22 @@ fn rejected_protobuf_costs_at_most_ten_times_its_body() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
+/// The default limit lets a parser hold 30,000 elements before it has checked the request.
+#[test]
+fn long_lists_are_rejected_with_little_memory_at_the_default_limit() {
+    let json = filled(r#"{"then":[*]}"#, r#"{"get":{"key":"a"}}"#);
+    let (http, grpc) = (over_http("POST", "/v1/txn"), over_grpc("KV/Txn"));
+    let server = Server::start();
+    http(&server, b"?");
+    let before = server.peak_bytes();
+    assert!(http(&server, &json).contains("at most 10000 are allowed"));
+    for elements in [10_001, 30_000, BODY_BYTES / 4] {
+        assert_eq!(grpc(&server, &nested(b"").repeat(elements)), INVALID_ARGUMENT);
+    }
+    let growth = server.peak_bytes() - before;
+    assert!(growth < 16 * BODY_BYTES, "{} MiB", growth >> 20);
+}
+
 /// etcd accepts these transactions, so no bound on the memory may reject them.
 #[test]
 fn large_trees_within_the_limit_are_accepted() {

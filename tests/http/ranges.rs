@@ -288,7 +288,7 @@ fn a_transaction_compares_and_runs_one_branch_in_one_revision() {
     let put = json!({"put": {"key": "a", "value": ""}});
     server.post("/v1/txn", &json!({"then": [put, put]})).invalid();
     server
-        .post("/v1/txn", &json!({"then": vec![json!({"get": {"key": "a"}}); 129]}))
+        .post("/v1/txn", &json!({"then": vec![json!({"get": {"key": "a"}}); 10_001]}))
         .invalid();
     server
         .post("/v1/txn", &json!({"then": [{"put": {"key": "l", "value": "", "lease": "99"}}]}))
@@ -398,10 +398,10 @@ fn a_transaction_compares_every_target_with_every_operator() {
     }
     let compare = json!({"key": "a", "target": "version", "op": "=", "value": 2});
     let many = |count: usize| server.post("/v1/txn", &json!({"compare": vec![compare.clone(); count]}));
-    assert_eq!(many(128).status, 200);
-    many(129).invalid();
+    assert_eq!(many(10_000).status, 200);
+    many(10_001).invalid();
     let get = json!({"get": {"key": "a"}});
-    assert_eq!(server.post("/v1/txn", &json!({"then": vec![get; 128]})).status, 200);
+    assert_eq!(server.post("/v1/txn", &json!({"then": vec![get; 10_000]})).status, 200);
     assert_eq!(server.get("/a").revision(), 5);
 }
 

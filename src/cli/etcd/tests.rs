@@ -466,6 +466,15 @@ fn own_entry_is_found_by_its_address() {
 }
 
 #[test]
+fn transactions_have_the_limit_of_etcd_unless_a_flag_or_a_variable_sets_it() {
+    let limit = |line, env| try_load(line, env).unwrap().0.config.limits.max_txn_ops;
+    let variable = [("METCD__LIMITS__MAX_TXN_OPS", "500")];
+    assert_eq!(limit("--name=a", &[]), 128);
+    assert_eq!(limit("--name=a", &variable), 500);
+    assert_eq!(limit("--max-txn-ops=7", &variable), 7);
+}
+
+#[test]
 fn values_beyond_the_ranges_of_metcd_are_accepted() {
     let line = "--max-txn-ops=16384 --max-request-bytes=104857600 --heartbeat-interval=10 --election-timeout=50000 --data-dir=~/absent";
     let Loaded { config, warnings, .. } = try_load(line, &[]).unwrap().0;

@@ -27,6 +27,8 @@ const MAX_REVISIONS: u64 = 1_000_000_000_000;
 /// The upper bounds of `limits.max_store_bytes` and `raft.keep_entries`.
 const MAX_QUOTA_BYTES: i64 = 1 << 50;
 const MAX_KEPT_ENTRIES: i64 = 1_000_000_000;
+/// The default of etcd's `--max-txn-ops`.
+const DEFAULT_TXN_OPS: i64 = 128;
 /// etcd's intervals of the automatic compaction. A shorter periodic retention is its own interval.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 const PERIODIC_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -620,9 +622,8 @@ impl<'a> Translation<'a> {
             "limits.max_store_bytes",
             quota.unwrap_or(DEFAULT_QUOTA_BYTES).clamp(0, MAX_QUOTA_BYTES),
         );
-        if let Some(operations) = input.number("max-txn-ops") {
-            self.set("max-txn-ops", "limits.max_txn_ops", operations.min(u32::MAX.into()));
-        }
+        let operations = input.number("max-txn-ops").unwrap_or(DEFAULT_TXN_OPS);
+        self.set("max-txn-ops", "limits.max_txn_ops", operations.min(u32::MAX.into()));
         if let Some(requested) = input.number("max-request-bytes") {
             let bytes = requested.min(config::MAX_VALUE_BYTES as i64);
             if bytes < requested {

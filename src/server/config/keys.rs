@@ -241,7 +241,7 @@ configuration! {
         /// Maximum number of comparisons, and of operations per branch, in a transaction. Two derived limits also apply: the size of the
         /// read results (16 MiB, or the request or value limit if larger) and the number of keys in the ranges (1000000, or
         /// `max_range_delete` if larger). A transaction that exceeds a limit fails with 400 and changes nothing.
-        max_txn_ops: usize, default 128, Integer(1, 10_000);
+        max_txn_ops: usize, default 10000, Integer(1, 10_000);
         /// Maximum size of a JSON request body.
         max_request_bytes: u64, default "8MiB", Size(KIB, MAX_REQUEST_BYTES);
         /// Maximum number of keys that one DELETE of a prefix or range can remove, or all range deletes of one transaction. Other requests

@@ -103,6 +103,68 @@ fn a_watch_starts_with_the_current_values_and_bridges_a_compaction() {
     expect(&["put c/new 3"]);
 }
 
+#[test]
+fn a_batch_has_the_whole_state_and_then_all_revisions_since_the_last_run() {
+    let server = Server::start();
+    let dir = tempfile::tempdir().unwrap();
+    server.put_each(&["c/1", "c/2", "c/3"], "1");
+    // The first run lasts until the test has written, and the watch has had a second to receive the events.
+    let script =
+        "printf '%s ' $METCD_REVISION $(cat); echo; until [ -e written ]; do sleep 0.05; done; rm slow 2>/dev/null && sleep 1; true";
+    let mut watch = server.command();
+    watch.args([
+        "watch",
+        "--prefix",
+        "c/",
+        "--initial",
+        "--batch",
+        "--count",
+        "6",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ]);
+    let mut watch = Running::spawn(watch.current_dir(dir.path()).stdin(Stdio::null()).stdout(Stdio::piped()));
+    let mut lines = BufReader::new(watch.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut next_run = || {
+        let line = lines.next().unwrap();
+        let mut values = serde_json::Deserializer::from_str(&line)
+            .into_iter::<serde_json::Value>()
+            .map(Result::unwrap);
+        let revision = values.next().unwrap();
+        let events = Vec::from_iter(values.map(|event| format!("{} {}", event["type"], event["kv"]["key"]).replace('"', "")));
+        format!("{revision}: {}", events.join(", "))
+    };
+    assert_eq!(next_run(), "4: put c/1, put c/2, put c/3");
+    server.ok(&["put", "c/4", "two\nlines"]);
+    server.ok(&["del", "c/4"]);
+    server.ok(&["del", "--prefix", "c/"]);
+    for name in ["slow", "written"] {
+        std::fs::write(dir.path().join(name), "").unwrap();
+    }
+    // `--count` ends within the last revision.
+    assert_eq!(next_run(), "7: put c/4, delete c/4, delete c/1, delete c/2, delete c/3");
+    assert_eq!(watch.end().code(), Some(0));
+}
+
+#[test]
+fn a_batch_needs_a_command_and_reports_its_failure() {
+    let server = Server::start();
+    server.put_each(&["c/1", "c/2"], "1");
+    let run = |command: &[&str]| {
+        let mut watch = server.command();
+        watch.args(["watch", "--prefix", "c/", "--initial", "--batch", "--count", "1"]);
+        let done = watch.args(command).stdin(Stdio::null()).output().unwrap();
+        (done.status.code(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
+    };
+    let (code, text) = run(&[]);
+    assert!(code == Some(2) && text.contains("CMD"), "{text}");
+    let (code, text) = run(&["--", "sh", "-c", "echo lines $(wc -l); exit 7"]);
+    assert_eq!(code, Some(1));
+    metcd_harness::assert_contains(&text, &["lines 2", "exit code 7 for revision 3", "failed for 1 of 1 batches"]);
+}
+
 /// The command is in its own process group, so the signal does not reach it directly.
 #[test]
 fn a_watch_that_is_interrupted_stops_its_command() {

@@ -20,6 +20,8 @@ pub(super) struct Initial {
     known: BTreeMap<Vec<u8>, u64>,
     /// The differences that the last list has found.
     pending: VecDeque<Event>,
+    /// The revision of the last list.
+    revision: u64,
 }
 
 impl Initial {
@@ -33,6 +35,7 @@ impl Initial {
             options,
             known: BTreeMap::new(),
             pending: VecDeque::new(),
+            revision: 0,
         }
     }
 
@@ -64,13 +67,19 @@ impl Initial {
         }
         events.sort_by_key(|event| event.kv.mod_revision);
         self.pending = events.into();
+        self.revision = revision;
         self.options.from_revision = Some(revision + 1);
         self.client.watch(self.options.clone()).await
     }
 
-    /// Returns the next difference or the next message. Replaces a watch whose events are no longer stored.
-    pub(super) async fn next(&mut self, watch: &mut Watch) -> Result<Message, ClientError> {
+    /// Returns the next difference or the next message. Replaces a watch whose events are no longer stored. Without `splits`, all
+    /// differences of a list are one message.
+    pub(super) async fn next(&mut self, watch: &mut Watch, splits: bool) -> Result<Message, ClientError> {
         let message = loop {
+            if !splits && !self.pending.is_empty() {
+                let (revision, events) = (self.revision, std::mem::take(&mut self.pending).into());
+                break Message::Change { revision, events };
+            }
             if let Some(event) = self.pending.pop_front() {
                 break Message::Change {
                     revision: event.kv.mod_revision,

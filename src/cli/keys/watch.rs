@@ -1,5 +1,7 @@
 //! `metcd watch`.
 
+mod batch;
+
 use std::ffi::OsString;
 use std::pin::{Pin, pin};
 use std::process::Stdio;
@@ -7,7 +9,7 @@ use std::process::Stdio;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use metcd_client::Range;
-use metcd_client::watch::{Event, EventKind, Message, WatchOptions};
+use metcd_client::watch::{Event, EventKind, Message, Watch, WatchOptions};
 use serde_json::{Value, json};
 
 use super::initial::Initial;
@@ -15,16 +17,19 @@ use super::kv::shortened;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix, warn_of_wildcard};
 use crate::cli::io::output::{self, Format, visible};
-use crate::cli::io::process::spawn;
+use crate::cli::io::process::{Running, spawn};
 use crate::cli::{CliError, print};
 
 /// `metcd watch`
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  metcd watch greeting\n  metcd watch --prefix session/ --output json\n  metcd watch --prefix config/ --initial -- \
-     ./reload.sh\n\nThe command runs once per event, sequentially, with METCD_EVENT (put or delete), METCD_KEY and METCD_REVISION \
+     ./reload.sh\n  metcd watch --prefix config/ --initial --batch -- ./reload.sh\n\nThe command runs once per event, sequentially, with METCD_EVENT (put or delete), METCD_KEY and METCD_REVISION \
      in its environment and the value on standard input. With --count, the exit code is 1 if any run failed. If the watch is \
      interrupted, the command gets SIGTERM, then SIGKILL after 5 s.\n\n\
+     With --batch, the command runs once for all revisions since its last run, with one event per line as JSON on standard input and the \
+     last revision in METCD_REVISION. A revision and the keys of --initial are never split, also not by --count. After 64 MiB of events, \
+     further revisions wait for the next run. A failed run is not repeated.\n\n\
      A watch resumes on any endpoint, after an outage of any length. It fails if it loses its permission, or if the missed events were compacted."
 )]
 pub(crate) struct WatchArgs {
@@ -47,7 +52,10 @@ pub(crate) struct WatchArgs {
     /// Exit after N events.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Command to run for each event.
+    /// Run the command once for all revisions since its last run, with the events as JSON lines on standard input.
+    #[arg(long, requires = "command")]
+    batch: bool,
+    /// Command to run for each event, or for each batch.
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
 }
@@ -97,7 +105,7 @@ pub(crate) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
     options.prev = args.prev;
     options.only = args.only;
     let mut initial = args.initial.then(|| Initial::new(&session.client, range, options.clone()));
-    let mut watch = match &mut initial {
+    let watch = match &mut initial {
         Some(initial) => initial.start().await?,
         None => session.client.watch(options).await?,
     };
@@ -106,38 +114,21 @@ pub(crate) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
     {
         output::warn(&format!("warning: the key does not exist yet: {hint}"));
     }
-    let mut left = args.count.unwrap_or(u64::MAX);
+    let mut changes = Changes {
+        watch,
+        initial,
+        only: args.only,
+        left: args.count.unwrap_or(u64::MAX),
+        splits_revisions: !args.batch,
+    };
+    if args.batch {
+        return batch::run(&args.command, changes, stop).await;
+    }
     let (mut runs, mut failed) = (0, 0);
     if session.format == Format::Table && !args.runs_a_command() {
         head(args.prev)?;
     }
-    while left > 0 {
-        let next = async {
-            match &mut initial {
-                Some(initial) => initial.next(&mut watch).await,
-                None => watch.next().await,
-            }
-        };
-        let message = tokio::select! {
-            // Install the signal handlers before a command starts, so that a signal cannot orphan it.
-            biased;
-            signal = &mut stop => return Err(CliError::Interrupted(signal)),
-            message = next => message?,
-        };
-        let (revision, events) = match message {
-            Message::Change { revision, events } => (revision, events),
-            Message::Interrupted { why } => {
-                output::warn(&format!("the watch is interrupted, trying to resume: {why}"));
-                continue;
-            }
-            Message::Open { .. } | Message::Progress { .. } => continue,
-        };
-        let selected = events.into_iter().filter(|event| args.only.is_none_or(|only| only == event.kind));
-        let events: Vec<Event> = selected.take(usize::try_from(left).unwrap_or(usize::MAX)).collect();
-        if events.is_empty() {
-            continue;
-        }
-        left -= events.len() as u64;
+    while let Some((revision, events)) = unless_stopped(stop.as_mut(), changes.next()).await?? {
         if args.runs_a_command() {
             runs += events.len() as u64;
             failed += run_for_each(&args.command, revision, &events, stop.as_mut()).await?;
@@ -145,9 +136,62 @@ pub(crate) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
             show(session.format, revision, &events)?;
         }
     }
+    verdict(failed, runs, "changes")
+}
+
+fn verdict(failed: u64, runs: u64, unit: &str) -> Result<(), CliError> {
     match failed {
         0 => Ok(()),
-        failed => Err(CliError::Failed(format!("the command failed for {failed} of {runs} changes"))),
+        failed => Err(CliError::Failed(format!("the command failed for {failed} of {runs} {unit}"))),
+    }
+}
+
+async fn unless_stopped<T>(stop: impl Future<Output = u8>, work: impl Future<Output = T>) -> Result<T, CliError> {
+    tokio::select! {
+        // Install the signal handlers before a command starts, so that a signal cannot orphan it.
+        biased;
+        signal = stop => Err(CliError::Interrupted(signal)),
+        done = work => Ok(done),
+    }
+}
+
+/// The selected events of a watch.
+struct Changes {
+    watch: Watch,
+    initial: Option<Initial>,
+    only: Option<EventKind>,
+    /// The rest of `--count`.
+    left: u64,
+    /// Whether `--count` can end within a revision.
+    splits_revisions: bool,
+}
+
+impl Changes {
+    /// Returns the next revision and its events, or `None` after `--count` events.
+    async fn next(&mut self) -> Result<Option<(u64, Vec<Event>)>, CliError> {
+        while self.left > 0 {
+            let message = match &mut self.initial {
+                Some(initial) => initial.next(&mut self.watch, self.splits_revisions).await?,
+                None => self.watch.next().await?,
+            };
+            let (revision, mut events) = match message {
+                Message::Change { revision, events } => (revision, events),
+                Message::Interrupted { why } => {
+                    output::warn(&format!("the watch is interrupted, trying to resume: {why}"));
+                    continue;
+                }
+                Message::Open { .. } | Message::Progress { .. } => continue,
+            };
+            events.retain(|event| self.only.is_none_or(|only| only == event.kind));
+            if self.splits_revisions {
+                events.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
+            }
+            if !events.is_empty() {
+                self.left = self.left.saturating_sub(events.len() as u64);
+                return Ok(Some((revision, events)));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -240,19 +284,23 @@ async fn run_for_each(
             child.env("METCD_KEY", OsString::from_vec(key));
             child.stdin(Stdio::piped());
         });
-        let mut running = running?.feed(event.kv.value.clone());
-        let ended = tokio::select! {
-            ended = running.wait() => ended?,
-            signal = &mut stop => {
-                // Ctrl-C does not reach a child in its own process group.
-                running.stop().await?;
-                return Err(CliError::Interrupted(signal));
-            }
-        };
-        if let Some(trouble) = ended.trouble() {
-            output::warn(&format!("the command {trouble} for revision {revision}"));
-            failed += 1;
-        }
+        let running = running?.feed(event.kv.value.clone());
+        failed += u64::from(!succeeds(running, revision, stop.as_mut()).await?);
     }
     Ok(failed)
+}
+
+/// Waits for a run of the command, and reports its failure.
+async fn succeeds(mut running: Running, revision: u64, stop: impl Future<Output = u8>) -> Result<bool, CliError> {
+    let ended = tokio::select! {
+        ended = running.wait() => ended?,
+        signal = stop => {
+            // Ctrl-C does not reach a child in its own process group.
+            running.stop().await?;
+            return Err(CliError::Interrupted(signal));
+        }
+    };
+    let Some(trouble) = ended.trouble() else { return Ok(true) };
+    output::warn(&format!("the command {trouble} for revision {revision}"));
+    Ok(false)
 }

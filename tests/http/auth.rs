@@ -634,3 +634,22 @@ fn check_route_lists_missing_permissions() {
         json!([{"access": "read", "prefix": ""}])
     );
 }
+
+#[test]
+fn an_initial_state_needs_the_permission_until_its_end() {
+    let guarded = Guarded::start();
+    // The state exceeds the socket buffers.
+    let value = "x".repeat(200_000);
+    (0..120).for_each(|at| drop(guarded.root(&format!("PUT /a/{at}"), &value)));
+    let token = guarded.user("reader", &json!([{"access": "read", "prefix": "a/"}]));
+    assert_eq!(guarded.send(&token, "GET /v1/watch?prefix=&initial=true", "").status, 403);
+    let bearer = format!("Bearer {token}");
+    let target = "/v1/watch?prefix=a/&initial=true";
+    let mut watch = guarded.server.begin("GET", target, &[("Authorization", &bearer)], b"");
+    assert_eq!(watch.head().status, 200);
+    guarded.root("PUT /v1/auth/roles/of-reader", r#"{"permissions":[]}"#);
+    let body = String::from_utf8(Vec::from_iter(std::iter::from_fn(|| watch.chunk())).concat()).unwrap();
+    let last = body.trim_end().rsplit("\n\n").next().unwrap();
+    assert_contains(last, &["event: error", "permission_denied"]);
+    assert!(!body.contains("event: synced"));
+}

@@ -403,21 +403,21 @@ fn a_watch(judge: &mut Judge) {
     server.delete("/watched");
     server.put("/watched%ff", "1");
     server.delete("/watched%ff");
+    watch_until(judge, &format!("prefix=watched&prev=true&from_revision={first}"), "change", 5);
+    watch_until(judge, "prefix=&initial=true", "synced", 1);
+}
+
+fn watch_until(judge: &mut Judge, query: &str, last: &str, count: usize) {
     let ndjson = [("Accept", "application/x-ndjson")];
-    let mut watch = server.begin(
-        "GET",
-        &format!("/v1/watch?prefix=watched&prev=true&from_revision={first}"),
-        &ndjson,
-        b"",
-    );
+    let mut watch = judge.server.begin("GET", &format!("/v1/watch?{query}"), &ndjson, b"");
     assert_eq!(watch.head().status, 200);
     let content = &judge.schemas.document["paths"]["/v1/watch"]["get"]["responses"]["200"]["content"];
-    let (mut text, mut changes) = (String::new(), 0);
-    while changes < 5 {
+    let (mut text, mut seen) = (String::new(), 0);
+    while seen < count {
         text.push_str(&String::from_utf8(watch.chunk().expect("more")).unwrap());
         while let Some((line, rest)) = text.split_once('\n') {
             let message: Value = serde_json::from_str(line).unwrap();
-            changes += usize::from(message["type"] == "change");
+            seen += usize::from(message["type"] == last);
             let verdict = judge.schemas.check(&content["application/x-ndjson"]["schema"], &message, "");
             verdict.unwrap_or_else(|why| panic!("{why}"));
             text = rest.to_owned();

@@ -1,5 +1,7 @@
 //! Watches.
 
+mod initial;
+
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};

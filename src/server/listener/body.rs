@@ -220,6 +220,14 @@ impl<B: HttpBody<Data = Bytes>> HttpBody for ResponseBody<B> {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled<B::Error> {
         let is_http2 = self.in_flight.0.http2.is_set();
+        if let Some(charge) = &self.charge
+            && self.rest.is_empty()
+            && !self.is_ending
+            && charge.is_finished()
+        {
+            ready!(charge.poll_sent(cx));
+            *self.as_mut().project().charge = None;
+        }
         let polled = match self.charge.clone() {
             Some(charge) => self.as_mut().poll_charged(cx, is_http2, &charge),
             None => self.as_mut().poll_uncharged(cx, is_http2),

@@ -220,6 +220,7 @@ impl ResponseBudget {
                 read_at: Instant::now(),
                 waits_for_server: false,
                 body: None,
+                is_finished: false,
             }),
         }))
     }
@@ -269,6 +270,8 @@ struct Client {
     waits_for_server: bool,
     /// Wakes a body that waits until its data is sent.
     body: Option<Waker>,
+    /// See [`Charge::finish`].
+    is_finished: bool,
 }
 
 #[derive(Debug)]
@@ -360,6 +363,15 @@ impl Charge {
     /// Keeps the charge until the response of the running handler is sent. Outside of a handler, drops it.
     pub(crate) fn attach(self) {
         let _ = ATTACHED.try_with(|attached| attached.set(Some(self)));
+    }
+
+    /// Ends the charge of a response that continues, after the chunk that its body is producing.
+    pub(crate) fn finish(&self) {
+        self.0.client.lock().is_finished = true;
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.0.client.lock().is_finished
     }
 
     /// See [`ResponseBudget::is_scarce`].

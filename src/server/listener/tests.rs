@@ -322,6 +322,31 @@ async fn unread_response_is_aborted() {
 }
 
 #[tokio::test]
+async fn finished_charge_does_not_count_the_rest_of_its_response() {
+    const CHUNK_BYTES: usize = 64 << 20;
+    let budget = ResponseBudget::new(CHUNK_BYTES as u64, Arc::new(u64::MAX.into()));
+    let of_handler = budget.clone();
+    let respond = move |is_finished: bool| {
+        let charge = of_handler.charge();
+        if is_finished {
+            charge.finish();
+        }
+        charge.attach();
+        chunked(1, CHUNK_BYTES)
+    };
+    let finished = respond.clone();
+    let router = Router::new()
+        .route("/finished", get(move || async move { finished(true) }))
+        .route("/charged", get(move || async move { respond(false) }));
+    let server = Server::start(router, ServeLimits::default()).await;
+    for (path, is_counted) in [("/finished", false), ("/charged", true)] {
+        let mut stream = server.send(format!("GET {path} HTTP/1.1\r\nhost: a\r\n\r\n").as_bytes()).await;
+        stream.read_exact(&mut [0; 4096]).await.expect("the start of the body");
+        assert_eq!(budget.is_scarce(), is_counted, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn response_can_override_the_write_timeout() {
     let patient = |timeout| move || async move { (axum::Extension(WriteTimeout(timeout)), chunked(64, 256 << 10)) };
     let router = router()

@@ -7,10 +7,11 @@
 //! and waits ([`patient`]).
 //!
 //! Invariants:
-//! - Each revision is one message.
+//! - Each revision is one message. An [`initial`] state can take several.
 //! - `open` is the first message, and no message follows `error`.
 //! - `progress` is sent only after all changes up to its revision, and only by a member that is current.
 
+mod initial;
 mod patient;
 
 use std::io;
@@ -59,6 +60,7 @@ pub(crate) struct WatchOptions {
     from_revision: Option<u64>,
     filter: WatchFilter,
     keys_only: bool,
+    initial: bool,
 }
 
 impl FromQuery for WatchOptions {
@@ -74,7 +76,13 @@ impl FromQuery for WatchOptions {
         };
         let want_prev = params.flag("prev")?;
         let keys_only = params.flag("keys_only")?;
+        let initial = params.flag("initial")?;
         params.finish()?;
+        if initial && from_revision.is_some() {
+            return Err(invalid(
+                "`initial` and `from_revision` exclude each other; to resume, send `Last-Event-ID`",
+            ));
+        }
         let span = span::of_key_or_range(key, range)?;
         let filter = WatchFilter {
             span,
@@ -86,6 +94,7 @@ impl FromQuery for WatchOptions {
             from_revision,
             filter,
             keys_only,
+            initial,
         })
     }
 }
@@ -97,12 +106,24 @@ pub(crate) async fn watch(State(api): State<Api>, caller: Reader, Query(options)
         from_revision,
         filter,
         keys_only,
+        initial,
     } = options;
     let resumed = resume_point(&headers, from_revision)?;
     let form = negotiate(&headers, Form::EventStream, Form::Ndjson);
-    let format = Format { form, keys_only };
+    let format = Format {
+        form,
+        keys_only,
+        has_last_id: resumed.is_some(),
+    };
     let prev_values = if keys_only { PrevValues::Omitted } else { PrevValues::Loaded };
-    let watch = api.watch(&context, filter, resumed)?.with_prev_values(prev_values);
+    let watch = match initial {
+        true => {
+            let resumed = resumed.filter(|revision| *revision != initial::NO_STATE);
+            api.watch(&context, filter, resumed)?.with_initial_state()
+        }
+        false => api.watch(&context, filter, resumed)?,
+    };
+    let watch = watch.with_prev_values(prev_values);
     if form == Form::Ndjson {
         watch.ready(context.deadline, context.stages).await?;
     } else if let Err(failed) = watch
@@ -210,13 +231,20 @@ impl Feed {
             FeedState::Ended => None,
             FeedState::Begin => {
                 self.state = FeedState::Open;
-                Some(Ok(self.format.mark("open", self.watch.after())))
+                Some(Ok(match self.watch.initial_state {
+                    Some(_) => self.format.begin_state(),
+                    None => self.format.mark("open", self.watch.after()),
+                }))
             }
             FeedState::Open => Some(self.go_on().await),
         }
     }
 
     async fn go_on(&mut self) -> Result<Bytes, io::Error> {
+        if let Some(state) = self.watch.initial_state.take() {
+            // The box keeps this path out of the future of each watch.
+            return Box::pin(self.part_of(state)).await;
+        }
         if self.changes.is_none() {
             if std::mem::take(&mut self.gives_way) {
                 yield_now().await;
@@ -299,6 +327,8 @@ struct Format {
     form: Form,
     /// Omit values.
     keys_only: bool,
+    /// The client has a revision from which it would resume.
+    has_last_id: bool,
 }
 
 impl Format {
@@ -306,7 +336,7 @@ impl Format {
         self.form == Form::Ndjson
     }
 
-    /// Encodes an `open` or `progress` message.
+    /// Encodes an `open`, `synced` or `progress` message.
     fn mark(&self, kind: &str, revision: u64) -> Bytes {
         if self.is_ndjson() {
             format!("{{\"type\":\"{kind}\",\"revision\":{revision}}}\n").into()
@@ -435,6 +465,7 @@ mod tests {
         let sse = Format {
             form: Form::EventStream,
             keys_only: false,
+            has_last_id: false,
         };
         assert_eq!(sse.mark("open", 42), "id: 42\nevent: open\ndata: {\"revision\":42}\n\n");
         let mut out = Vec::new();
@@ -444,6 +475,7 @@ mod tests {
         let ndjson = Format {
             form: Form::Ndjson,
             keys_only: false,
+            has_last_id: false,
         };
         assert_eq!(ndjson.mark("progress", 42), "{\"type\":\"progress\",\"revision\":42}\n");
         let error = ndjson.error(&Problem::Refused(RequestError::State(CommandError::Compacted {

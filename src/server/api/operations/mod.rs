@@ -90,7 +90,7 @@ pub use self::txn::changes_each_key_once;
 pub(crate) use self::txn::check_txn;
 pub(crate) use self::txn::{TxnLengths, max_unchecked_elements};
 pub use self::usage::{usage_query, usage_response};
-pub(crate) use self::watch::{NewWatch, Watch};
+pub(crate) use self::watch::{InitialState, NewWatch, Watch};
 use crate::config::Config;
 pub(crate) use crate::raft_loop::Unavailable;
 pub(crate) use crate::raft_loop::{BackupStatus, Histogram, StageTimes, Stages, TimeoutCause, WalShare};

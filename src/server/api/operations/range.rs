@@ -210,23 +210,36 @@ impl Api {
     pub(crate) async fn stream_range(
         &self,
         context: &Context<'_>,
-        mut query: RangeQuery,
+        query: RangeQuery,
         limit: Option<u64>,
     ) -> Result<RangeStream, FailedRequest> {
         self.0.access.reach(context, query.revision).await?;
         let reader = self.0.access.read(context, Request::Range(&query.span)).await?;
+        let charge = self.0.access.scans.budget.charge();
+        let mut range = self.open_stream(reader, &context.caller, query, charge.clone())?;
+        range.remaining = limit;
+        charge.attach();
+        Ok(range)
+    }
+
+    /// Streams a whole range from a reader that has the requested consistency.
+    pub(super) fn open_stream(
+        &self,
+        reader: &StateReader,
+        caller: &Caller,
+        mut query: RangeQuery,
+        charge: Charge,
+    ) -> Result<RangeStream, FailedRequest> {
         let shared = self.shared()?;
         shared.check_store()?;
         let pin = reader.pin(query.revision)?;
         query.revision = Some(pin.revision);
-        let charge = self.0.access.scans.budget.charge();
-        charge.clone().attach();
         Ok(RangeStream {
             api: self.clone(),
-            caller: context.caller.clone(),
+            caller: caller.clone(),
             revision: pin.revision,
             query,
-            remaining: limit,
+            remaining: None,
             is_over: false,
             read_bytes: 0,
             charge,

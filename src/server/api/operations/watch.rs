@@ -6,13 +6,17 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use metcd_core::state::command::KeySpan;
+use metcd_core::state::outcome::KeyValue;
+use metcd_core::state::reader::{RangeQuery, ReadError, StateReader};
 use metcd_core::state::watch::{Changes, PrevValues, WatchFilter, WatchMark, Watcher};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::context::{Caller, Consistency, Context};
 use super::error::{FailedRequest, RequestError};
+use super::range::RangeStream;
 use super::request::Request;
 use super::{Api, Unavailable, WatchPermit};
+use crate::listener::Charge;
 use crate::raft_loop::Stages;
 
 /// Time for the read barrier of an idle watch. It outlasts an election. Clients expect a message within 15 s.
@@ -31,6 +35,31 @@ pub(crate) struct NewWatch {
     /// `after` may be a future revision.
     is_ahead: bool,
     prev_values: PrevValues,
+    /// Set by [`with_initial_state`](Self::with_initial_state).
+    charge: Option<StateCharge>,
+}
+
+/// The memory of an initial state. The charge ends on drop, because the changes after the state are shared between watchers.
+struct StateCharge(Charge);
+
+impl Drop for StateCharge {
+    fn drop(&mut self) {
+        self.0.finish();
+    }
+}
+
+/// The keys of a watch at the revision after which its changes start.
+pub(crate) struct InitialState {
+    range: RangeStream,
+    _charge: StateCharge,
+}
+
+impl InitialState {
+    /// Returns the next keys, and whether they are the last ones. An error ends the state.
+    pub(crate) async fn next(&mut self) -> Result<(Vec<KeyValue>, bool), FailedRequest> {
+        let page = self.range.next().await?;
+        Ok((page.kvs, self.range.is_over()))
+    }
 }
 
 /// An open watch.
@@ -41,6 +70,8 @@ pub(crate) struct Watch {
     watcher: Watcher,
     after: u64,
     is_serializable: bool,
+    /// The state that must be sent before the changes. See [`NewWatch::with_initial_state`].
+    pub(crate) initial_state: Option<Box<InitialState>>,
 }
 
 impl Api {
@@ -55,6 +86,7 @@ impl Api {
             after,
             is_ahead: false,
             prev_values: PrevValues::Loaded,
+            charge: None,
         })
     }
 
@@ -83,6 +115,15 @@ impl NewWatch {
         NewWatch { prev_values, ..self }
     }
 
+    /// Starts with the existing keys, unless the watch can resume after its revision. With [`PrevValues::Omitted`], the keys have no
+    /// values. Must be called in the handler, whose response gets the charge.
+    pub(crate) fn with_initial_state(self) -> NewWatch {
+        let charge = self.permit.access().scans.budget.charge();
+        charge.clone().attach();
+        let charge = Some(StateCharge(charge));
+        NewWatch { charge, ..self }
+    }
+
     /// Waits until the local state has the requested consistency. May be retried.
     pub(crate) async fn ready(&self, deadline: Instant, stages: &Stages) -> Result<(), FailedRequest> {
         let context = Context {
@@ -102,13 +143,19 @@ impl NewWatch {
         Ok(())
     }
 
-    pub(crate) fn open(self) -> Result<Watch, FailedRequest> {
+    pub(crate) fn open(mut self) -> Result<Watch, FailedRequest> {
         let span = self.filter.span.clone();
         let reader = self.permit.access().read_on(&self.caller, Request::Range(&span))?;
-        let after = self.after.unwrap_or_else(|| reader.revision());
-        let watcher = match self.is_ahead {
-            true => reader.watch_ahead(self.filter, after)?,
-            false => reader.watch(self.filter, after)?,
+        let (watcher, after, initial_state) = match self.charge.take() {
+            Some(charge) => self.resume_or_list(reader, charge)?,
+            None => {
+                let after = self.after.unwrap_or_else(|| reader.revision());
+                let watcher = match self.is_ahead {
+                    true => reader.watch_ahead(self.filter, after)?,
+                    false => reader.watch(self.filter, after)?,
+                };
+                (watcher, after, None)
+            }
         };
         Ok(Watch {
             permit: self.permit,
@@ -117,7 +164,37 @@ impl NewWatch {
             watcher: watcher.with_prev_values(self.prev_values),
             after,
             is_serializable: self.consistency.serializable,
+            initial_state,
         })
+    }
+
+    /// Returns the watcher, the revision after which it starts, and the state at that revision unless the client has it.
+    fn resume_or_list(
+        &self,
+        reader: &StateReader,
+        charge: StateCharge,
+    ) -> Result<(Watcher, u64, Option<Box<InitialState>>), FailedRequest> {
+        if let Some(after) = self.after {
+            match reader.watch(self.filter.clone(), after) {
+                // A future revision belongs to another cluster.
+                Err(ReadError::Compacted { .. } | ReadError::FutureRevision { .. }) => {}
+                resumed => return Ok((resumed?, after, None)),
+            }
+        }
+        let query = RangeQuery {
+            keys_only: self.prev_values == PrevValues::Omitted,
+            with_count: false,
+            ..RangeQuery::of(self.filter.span.clone())
+        };
+        loop {
+            let range = self.permit.api.open_stream(reader, &self.caller, query.clone(), charge.0.clone())?;
+            let after = range.revision();
+            match reader.watch(self.filter.clone(), after) {
+                // Writes and their compaction were applied between the two calls.
+                Err(ReadError::Compacted { .. }) if reader.revision() > after => {}
+                watcher => return Ok((watcher?, after, Some(Box::new(InitialState { range, _charge: charge })))),
+            }
+        }
     }
 
     /// Resolves when graceful shutdown begins.

@@ -3,7 +3,7 @@
 //! *Invariants*
 //! - The source is complete and valid before the first request.
 //! - No write replaces a version that the comparison has not seen, so a key with a lease is never changed.
-//! - Success means that the prefix was equal to the source at one revision. Without a complete guard, a further comparison proves it.
+//! - Success means that the prefix was equal to the source at one revision. With `--batches`, a further comparison proves it.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -96,7 +96,7 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
         source,
         report: Report::default(),
         leased: Keys::default(),
-        first_revision: None,
+        before_batches: None,
     };
     let planned = sync.converge(is_dry).await.inspect_err(|_| {
         sync.report
@@ -104,6 +104,11 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
             .iter()
             .for_each(|command| warn(&format!("the sync is incomplete. To undo its writes: {command}")));
     })?;
+    if sync.before_batches.is_some() {
+        warn(
+            "note: batches have no single revision, so their undo is a restore, which also undoes the changes of other clients since their start",
+        );
+    }
     sync.report.skipped = sync.leased.count;
     sync.leased
         .report("not written", "are attached to a live lease, and a sync never changes such keys");
@@ -127,16 +132,15 @@ struct Sync<'a> {
     report: Report,
     /// The keys of the source that have a lease in the cluster.
     leased: Keys,
-    /// The revision of the comparison before the first write.
-    first_revision: Option<u64>,
+    /// The revision of the comparison before the first batch.
+    before_batches: Option<u64>,
 }
 
 impl Sync<'_> {
     /// Compares and writes until the prefix is equal to the source. A dry run returns the differences instead.
     async fn converge(&mut self, is_dry: bool) -> Result<Vec<Difference>, CliError> {
-        let mut at = None;
         for attempt in 1..=ATTEMPTS {
-            let (differences, guard, revision) = match self.compare(at.take()).await {
+            let (differences, guard, revision) = match self.compare().await {
                 // A compaction can abort the list.
                 Err(error)
                     if attempt < ATTEMPTS
@@ -151,22 +155,23 @@ impl Sync<'_> {
             }
             let writes = Vec::from_iter(differences.into_iter().map(|difference| difference.write()));
             match guard.apply(self.session, bytes(&self.args.prefix), revision, &writes).await? {
-                (Attempt::Applied { revision: written }, is_complete) => {
+                Attempt::Applied { revision } => {
                     writes.iter().for_each(|write| self.report.count(write.origin));
-                    self.record(revision, Some(written));
-                    if is_complete || written == revision + 1 {
-                        return Ok(Vec::new());
-                    }
-                    at = Some(written);
+                    self.report.revision = Some(revision);
+                    self.report
+                        .revert
+                        .get_or_insert(format!("metcd revert {revision}{}", self.session.flags));
+                    return Ok(Vec::new());
                 }
-                (Attempt::Conflict, _) => tokio::time::sleep(Duration::from_millis(rand::random_range(0..20 * attempt))).await,
-                (Attempt::TooLarge(error), _) if error.code() == Some("value_too_large") => return Err(largest_value(&writes, &error)),
-                (Attempt::TooLarge(_), _) if self.args.batches => self.write_batches(revision, writes).await?,
-                (Attempt::TooLarge(error), _) => {
+                Attempt::Conflict => tokio::time::sleep(Duration::from_millis(rand::random_range(0..20 * attempt))).await,
+                Attempt::TooLarge(error) if error.code() == Some("value_too_large") => return Err(largest_value(&writes, &error)),
+                Attempt::TooLarge(_) if self.args.batches => self.write_batches(revision, writes).await?,
+                Attempt::TooLarge(error) => {
                     return Err(CliError::Failed(format!(
-                        "{} changes do not fit into one transaction: {error}. Raise limits.max_txn_ops or limits.max_request_bytes, or \
-                         give up the atomicity with --batches",
-                        writes.len()
+                        "{} changes and the comparisons of {} unchanged keys do not fit into one transaction, so nothing was written: {error}. \
+                         Raise the limit, or give up the atomicity with --batches",
+                        writes.len(),
+                        self.report.unchanged
                     )));
                 }
             }
@@ -176,39 +181,25 @@ impl Sync<'_> {
         )))
     }
 
-    async fn compare(&mut self, at: Option<u64>) -> Result<(Vec<Difference>, PrefixGuard, u64), ClientError> {
-        let (current, revision) = State::at(self.session, bytes(&self.args.prefix), at).await?;
+    async fn compare(&mut self) -> Result<(Vec<Difference>, PrefixGuard, u64), ClientError> {
+        let (current, revision) = State::at(self.session, bytes(&self.args.prefix), None).await?;
         let (mut guard, mut unchanged) = (PrefixGuard::default(), 0);
         self.leased = Keys::default();
         let select = |key: &Difference| {
-            key.old.iter().for_each(|old| guard.add(old));
+            let is_unchanged = key.has_equal_values();
+            key.old.iter().for_each(|old| guard.add(old, is_unchanged));
             if key.old.as_ref().is_some_and(|old| old.lease.is_some()) {
                 key.new.iter().for_each(|new| self.leased.add(&new.key));
                 return false;
             }
-            let is_unchanged = key.has_equal_values();
             unchanged += u64::from(is_unchanged);
             !is_unchanged
         };
         let differences = compare(current, State::Source(self.source.iter()), select).await?;
-        if self.first_revision.is_none() {
+        if self.before_batches.is_none() {
             self.report.unchanged = unchanged;
         }
         Ok((differences, guard, revision))
-    }
-
-    /// Records writes after the comparison at `compared`. Batches have no single revision.
-    fn record(&mut self, compared: u64, written: Option<u64>) {
-        let command = match (self.first_revision, written) {
-            (None, Some(written)) => format!("revert {written}"),
-            (first, _) => format!(
-                "restore --revision {} --delete-new {}",
-                first.unwrap_or(compared),
-                confirmed_prefix_flag(bytes(&self.args.prefix))
-            ),
-        };
-        self.first_revision.get_or_insert(compared);
-        (self.report.revision, self.report.revert) = (written, Some(format!("metcd {command}{}", self.session.flags)));
     }
 
     async fn write_batches(&mut self, compared: u64, mut writes: Vec<Write<Effect>>) -> Result<(), CliError> {
@@ -228,12 +219,17 @@ impl Sync<'_> {
             return Err(shortage.into());
         }
         let writer = BatchWriter::new(self.session.client.clone());
+        let (start, keys) = (
+            self.before_batches.unwrap_or(compared),
+            confirmed_prefix_flag(bytes(&self.args.prefix)),
+        );
+        let undo = format!("metcd restore --revision {start} --delete-new {keys}{}", self.session.flags);
         for batch in &batches {
             let mut rejection = None;
             let count = |write: &Write<Effect>, result| match result {
                 KeyResult::Written => {
                     self.report.count(write.origin);
-                    self.record(compared, None);
+                    (self.before_batches, self.report.revert) = (Some(start), Some(undo.clone()));
                 }
                 // The next comparison finds the key.
                 KeyResult::Conflict => {}

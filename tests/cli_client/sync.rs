@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 
-use metcd_harness::{assert_contains, assert_lacks};
+use metcd_harness::{assert_contains, assert_lacks, request};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
@@ -142,6 +142,68 @@ fn a_concurrent_change_never_leaves_a_mixture() {
 }
 
 #[test]
+fn a_prefix_above_the_limit_of_comparisons_is_synced_in_one_revision() {
+    let (server, all) = (Server::start_with(&["--set=limits.max_txn_ops=128"]), numbered(300, "1"));
+    sync(&server, &all, &["--batches"]).reports(0, &[]);
+    for (number, change) in ["del app/k000", "del app/k299", "put app/k150 9", "put app/new 1"]
+        .iter()
+        .enumerate()
+    {
+        let (source, start) = (format!("{all} z={number}"), revision(&server));
+        let done = sync(&server, &source, &[&interfering(&server, change)]).text();
+        assert_contains(&done, &[&format!("metcd revert {}", start + 2)]);
+        assert_eq!((settings(&server), revision(&server)), (source, start + 2), "{change}");
+    }
+    let done = sync(&server, &all, &[&interfering(&server, "del app/z")]).text();
+    assert_contains(&done, &["nothing written"]);
+    assert_lacks(&done, &["revert"]);
+}
+
+#[test]
+fn a_key_that_loses_its_lease_is_compared_again() {
+    let server = Server::start();
+    prepare(&server, &["put app/b held --ttl=1h"]);
+    sync(&server, "a=1", &[&interfering(&server, "put app/b permanent")]).reports(0, &[]);
+    assert_eq!((settings(&server).as_str(), revision(&server)), ("a=1", 4));
+}
+
+#[test]
+fn a_revert_above_a_limit_advises_a_complete_restore() {
+    let server = Server::start_with(&["--set=limits.max_txn_ops=5"]);
+    prepare(&server, &["put app/old 1"]);
+    let put = |key| json!({"put": {"key": format!("app/{key}"), "value": "2"}});
+    let pairs = [["a", "b"], ["c", "d"], ["e", "old"]].map(|keys| json!({"txn": {"then": keys.map(put)}}));
+    prepare(&server, &[&format!("txn {}", json!({"then": pairs}))]);
+    let failed = line(&server, "revert 3");
+    failed.reports(1, &["also undoes all later changes"]);
+    let advice = failed.stderr.rsplit('`').nth(1).unwrap().replace("PREFIX", "app/");
+    run(as_printed(&advice, Path::new("/")).env("METCD_ENDPOINTS", &server.url), b"").reports(0, &[]);
+    assert_eq!(settings(&server), "old=1");
+}
+
+#[test]
+fn after_a_compaction_the_log_bounds_its_requests_and_the_diff_advises_a_retained_revision() {
+    let server = Server::start();
+    let port = server.url.rsplit(':').next().unwrap().parse().unwrap();
+    (0..102).for_each(|number| drop(request(port, &format!("PUT /app/k{number}"), "old").unwrap()));
+    sync(
+        &server,
+        &Vec::from_iter((0..102).map(|number| format!("k{number}=old")).chain(["x=1".into(), "y=2".into()])).join(" "),
+        &[],
+    )
+    .reports(0, &[]);
+    prepare(&server, &["put other 1", "put app/x later", "compact 105"]);
+    let page = server.json(&["log", "--prefix=app/", "--user=nobody", "--limit=1"]);
+    assert_eq!((&page["changes"], &page["next"]), (&json!([]), &json!(5)));
+    line(&server, "log --prefix=app/ --user=nobody --limit=1").reports(0, &["raise --limit"]);
+    line(&server, "log --prefix=app/ --user=nobody --limit=11").reports(0, &["no retained change matches"]);
+    let shown = line(&server, "log --prefix=app/ --limit=3").text();
+    assert_contains(&shown, &["app/x\tlater\n", "app/x\t1\n", "app/y\t2\n", "app/k101\told\n"]);
+    line(&server, "diff --prefix app/ 1h").reports(1, &["such as 105"]);
+    prepare(&server, &["diff --prefix app/ 105"]);
+}
+
+#[test]
 fn a_sync_changes_no_key_with_a_lease() {
     let server = Server::start();
     sync(&server, "a=1 b=1 c=1", &[]).reports(0, &[]);
@@ -178,10 +240,11 @@ fn a_sync_above_a_limit_writes_nothing_without_batches() {
     sync(&server, &numbered(20, "1"), &["--batches"]).reports(0, &[]);
     assert_eq!(settings(&server), numbered(20, "1"));
 
-    // The member accepts no comparison of each key, so only a second comparison finds the deletion.
-    let changed = numbered(20, "1") + " z=1";
-    sync(&server, &changed, &[&interfering(&server, "del app/k007")]).reports(0, &[]);
-    assert_eq!(settings(&server), changed);
+    // The change fits, but the comparisons of the other keys do not.
+    let (changed, start) = (numbered(20, "1") + " z=1", revision(&server));
+    sync(&server, &changed, &[]).reports(1, &["20 unchanged keys", "--batches"]);
+    assert_eq!(revision(&server), start);
+    sync(&server, &changed, &["--batches"]).reports(0, &["also undoes the changes of other clients"]);
 
     let done = sync(&server, &numbered(30, "2"), &["--batches"]).text();
     let undo = done.trim().split_once("compaction: ").unwrap().1;
@@ -211,7 +274,7 @@ fn a_config_map_is_read_and_a_bad_source_writes_nothing() {
     server.fails_with(2, &["sync", name(&dir), "--prefix=app"], "--prefix app/");
     server.fails_with(2, &["sync", name(&dir), "--prefix="], "--yes");
     sync(&server, "", &[]).reports(2, &["--yes"]);
-    sync(&server, "a=2 nonsense", &[]).reports(1, &["line 2"]);
+    sync(&server, "a=2 nonsense", &[]).reports(1, &["line 2", "nothing was written"]);
     sync(&server, &format!("{}=1", "n".repeat(4093)), &[]).reports(1, &["4096 bytes"]);
     let from_json = |text: &str| server.metcd_with(&["sync", "-", "--prefix=app/"], text.as_bytes());
     from_json(&server.ok(&["export"])).reports(1, &["looks like an export"]);

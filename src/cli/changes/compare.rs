@@ -1,8 +1,11 @@
 //! Reads keys in streams or batches, and finds the differences between two states.
 
-use metcd_client::{ClientError, KeyValue, ListOptions, Op, OpResponse, Range, Scan, Txn};
+use std::cmp::Ordering;
+
+use metcd_client::{ClientError, GetOptions, KeyValue, ListOptions, Op, OpResponse, Range, Scan, Txn};
 
 use super::batch::{Change, Write};
+use super::guard::key_after;
 use super::show::Effect;
 use crate::cli::client::Session;
 use crate::cli::export::{Unit, progress};
@@ -35,14 +38,6 @@ impl Difference {
             expected_revision: Some(self.old.as_ref().map_or(0, |old| old.mod_revision)),
             origin: self.effect(),
         }
-    }
-}
-
-/// Takes the lowest key from the heads of two sorted lists. The caller refills each head that was taken.
-pub(in crate::cli) fn take_lowest<T>(one: &mut Option<T>, other: &mut Option<T>, key: fn(&T) -> &[u8]) -> (Option<T>, Option<T>) {
-    match one.as_ref().zip(other.as_ref()).map(|(one, other)| key(one).cmp(key(other))) {
-        Some(order) => (one.take_if(|_| order.is_le()), other.take_if(|_| order.is_ge())),
-        None => (one.take(), other.take()),
     }
 }
 
@@ -83,7 +78,11 @@ pub(in crate::cli) async fn compare(
     let (mut next_old, mut next_new) = (from.next().await?, to.next().await?);
     let (bar, mut selected) = (progress("compare", Unit::Keys, 0), Vec::new());
     while next_old.is_some() || next_new.is_some() {
-        let (old, new) = take_lowest(&mut next_old, &mut next_new, |kv| &kv.key);
+        let order = next_old.as_ref().zip(next_new.as_ref()).map(|(old, new)| old.key.cmp(&new.key));
+        let (old, new) = (
+            next_old.take_if(|_| order.is_none_or(Ordering::is_le)),
+            next_new.take_if(|_| order.is_none_or(Ordering::is_ge)),
+        );
         if old.is_some() {
             next_old = from.next().await?;
         }
@@ -96,17 +95,59 @@ pub(in crate::cli) async fn compare(
     Ok(selected)
 }
 
-/// Returns the current version of each key, with one transaction if the limits of the member allow it.
-pub(in crate::cli) async fn read_keys(session: &Session, mut keys: &[&[u8]]) -> Result<Vec<Option<KeyValue>>, ClientError> {
+/// Reads at `revision`, or at the oldest retained revision if that is later. Also returns the revision of the read.
+pub(in crate::cli) async fn at_retained<T, F: Future<Output = Result<T, ClientError>>>(
+    mut revision: u64,
+    read: impl Fn(u64) -> F,
+) -> Result<(T, u64), ClientError> {
+    loop {
+        let error = match read(revision).await {
+            Ok(found) => return Ok((found, revision)),
+            Err(error) => error,
+        };
+        let oldest = error.problem().and_then(|problem| problem.compacted_revision);
+        revision = oldest.filter(|oldest| *oldest > revision).ok_or(error)?;
+    }
+}
+
+/// Returns the version of each key at a revision, by default the current one, with one transaction if the limits of the member allow it.
+pub(in crate::cli) async fn read_keys(
+    session: &Session,
+    mut keys: &[&[u8]],
+    revision: Option<u64>,
+) -> Result<Vec<Option<KeyValue>>, ClientError> {
     // A stale read would skip a changed key.
     let client = session.client.clone().without_idempotency_keys().with_serializable_reads(false);
     let (mut found, mut size) = (Vec::new(), keys.len());
+    let get = |key: &&[u8]| match revision {
+        None => Op::get(key),
+        Some(_) => Op::list(
+            Range::Between {
+                start: Some(key.to_vec()),
+                end: key_after(key),
+            },
+            &ListOptions {
+                revision,
+                ..ListOptions::default()
+            },
+        ),
+    };
     while let Some(first) = keys.first() {
         let (part, rest) = keys.split_at(size.min(keys.len()));
         if part.len() == 1 {
-            found.push(client.get(first).await?);
+            found.push(
+                client
+                    .get_with(
+                        first,
+                        &GetOptions {
+                            revision,
+                            min_revision: None,
+                        },
+                    )
+                    .await?,
+            );
         } else {
-            match client.transact(&part.iter().map(Op::get).fold(Txn::new(), Txn::then)).await {
+            match client.transact(&part.iter().map(get).fold(Txn::new(), Txn::then)).await {
                 Ok(done) => found.extend(done.responses.into_iter().map(|response| {
                     let OpResponse::Get { mut kvs, .. } = response else { return None };
                     kvs.pop()

@@ -1,7 +1,7 @@
 //! Applies writes in one revision, unless another client has changed the compared keys.
 //!
-//! A comparison of a range finds each put, but no deletion, because a missing key has no revision. A complete guard of a prefix
-//! therefore also compares each key. If that exceeds a limit of the member, the caller gets a weaker guard, and must check the result.
+//! A comparison of a range finds each put, but no deletion, because a missing key has no revision. No condition tests a count. The guard
+//! of a prefix therefore also compares each key that must remain.
 
 use metcd_client::v1::set_bytes;
 use metcd_client::{ClientError, KeyValue, Outcome};
@@ -9,7 +9,7 @@ use metcd_core::state::command::KeySpan;
 use metcd_server::api::MAX_KEY_BYTES;
 use serde_json::{Value, json};
 
-use super::batch::{Write, has_revision, is_too_large};
+use super::batch::{Write, is_too_large};
 use super::show::Effect;
 use super::space::Shortfall;
 use crate::cli::CliError;
@@ -17,6 +17,9 @@ use crate::cli::client::Session;
 
 /// The highest value of `limits.max_txn_ops`, except with etcd's flags.
 const MAX_COMPARISONS: usize = 10_000;
+/// The shape of a nested guard. The lists on one path share `limits.max_txn_ops`, and 100,000 comparisons take 56 of it.
+const LEAF_COMPARISONS: usize = 32;
+const BRANCHES: usize = 4;
 
 pub(in crate::cli) enum Attempt {
     Applied {
@@ -27,15 +30,22 @@ pub(in crate::cli) enum Attempt {
     TooLarge(ClientError),
 }
 
-/// Sends one transaction. Its idempotency key makes a retry return the first result.
-pub(in crate::cli) async fn apply(session: &Session, guard: Vec<Value>, writes: &[Write<Effect>]) -> Result<Attempt, CliError> {
-    let operations = Vec::from_iter(writes.iter().filter_map(Write::operation));
-    let error = match session.client.txn(&json!({"compare": guard, "then": operations})).await {
+/// Sends one transaction, which starts with the nested guard if there is one. Its idempotency key makes a retry return the first result.
+pub(in crate::cli) async fn apply(
+    session: &Session,
+    guard: &[Value],
+    nested: Option<Value>,
+    writes: &[Write<Effect>],
+) -> Result<Attempt, CliError> {
+    let mut txn = json!({"compare": guard});
+    txn["then"] = nested.into_iter().chain(writes.iter().filter_map(Write::operation)).collect();
+    let error = match session.client.txn(&txn).await {
         Ok(response) => match (response["succeeded"].as_bool(), response["revision"].as_u64()) {
             (Some(true), Some(revision)) => return Ok(Attempt::Applied { revision }),
             (Some(false), _) => return Ok(Attempt::Conflict),
             _ => ClientError::Protocol("a transaction has no result".to_owned()),
         },
+        Err(error) if error.code() == Some("future_revision") => return Ok(Attempt::Conflict),
         Err(error) => error,
     };
     if error.outcome() == Outcome::NotApplied && (is_too_large(&error) || error.code() == Some("invalid_request")) {
@@ -44,47 +54,71 @@ pub(in crate::cli) async fn apply(session: &Session, guard: Vec<Value>, writes: 
     Err(Shortfall::of_error(session, &error).map_or_else(|| error.into(), CliError::from))
 }
 
+/// Returns an operation that rejects its whole transaction with `future_revision` unless all comparisons are true.
+///
+/// A false comparison of a nested transaction only selects its `else`, so that branch reads a revision that never exists.
+fn nest(comparisons: &[Value], readable_key: &[u8]) -> Value {
+    let mut get = json!({"revision": i64::MAX});
+    set_bytes(&mut get, "key", readable_key);
+    let leaf = |part| json!({"txn": {"compare": part, "else": [{"get": get}]}});
+    let branch = |part: &mut [Value]| {
+        let mut operation = json!({});
+        operation["txn"]["then"] = part.iter_mut().map(Value::take).collect();
+        operation
+    };
+    let mut level = Vec::from_iter(comparisons.chunks(LEAF_COMPARISONS).map(leaf));
+    while level.len() > 1 {
+        level = level.chunks_mut(BRANCHES).map(branch).collect();
+    }
+    level.swap_remove(0)
+}
+
 /// The state of a prefix at the revision of a comparison.
 #[derive(Default)]
 pub(in crate::cli) struct PrefixGuard {
-    /// These keys are never written, so their owners can change them without a conflict.
+    /// These keys are never written. Their owners can rewrite them without a conflict, as long as they have a lease.
     leased: Vec<Vec<u8>>,
-    /// The other keys with their revisions, up to [`MAX_COMPARISONS`].
-    permanent: Vec<(Vec<u8>, u64)>,
+    /// These keys must still exist. A write gives the same result after a concurrent deletion of its key.
+    unchanged: Vec<Vec<u8>>,
 }
 
 impl PrefixGuard {
     /// Records the next key of the prefix.
-    pub(in crate::cli) fn add(&mut self, kv: &KeyValue) {
+    pub(in crate::cli) fn add(&mut self, kv: &KeyValue, is_unchanged: bool) {
         if kv.lease.is_some() {
             self.leased.push(kv.key.clone());
-        } else if self.permanent.len() < MAX_COMPARISONS {
-            self.permanent.push((kv.key.clone(), kv.mod_revision));
+        } else if is_unchanged {
+            self.unchanged.push(kv.key.clone());
         }
     }
 
-    /// Applies the writes with the strongest guard that the member accepts. Also returns whether that guard was complete.
+    /// Applies the writes only if they make the prefix equal to the source, and create a revision.
     pub(in crate::cli) async fn apply(
         &self,
         session: &Session,
         prefix: &[u8],
         revision: u64,
         writes: &[Write<Effect>],
-    ) -> Result<(Attempt, bool), CliError> {
-        let no_put = self.no_put_after(prefix, revision);
-        let no_deletion = self.permanent.iter().map(|(key, revision)| has_revision(key, *revision));
-        let complete = (self.permanent.len() < MAX_COMPARISONS).then(|| (no_put.iter().cloned().chain(no_deletion).collect(), true));
-        for (guard, is_complete) in complete.into_iter().chain([(no_put, false)]) {
-            match apply(session, guard, writes).await? {
-                Attempt::TooLarge(_) => {}
-                attempt @ (Attempt::Applied { .. } | Attempt::Conflict) => return Ok((attempt, is_complete)),
+    ) -> Result<Attempt, CliError> {
+        let is_positive = |target, key: &[u8]| {
+            let mut comparison = json!({"target": target, "op": ">", "value": 0});
+            set_bytes(&mut comparison, "key", key);
+            comparison
+        };
+        let mut guard = self.no_put_after(prefix, revision);
+        // Deletions of missing keys would succeed with the revision of another client.
+        guard.extend(writes.first().and_then(Write::comparison));
+        guard.extend(self.leased.iter().map(|key| is_positive("lease", key)));
+        guard.extend(self.unchanged.iter().map(|key| is_positive("version", key)));
+        // A flat guard leaves the whole limit to the writes.
+        if guard.len() <= MAX_COMPARISONS {
+            match apply(session, &guard, None, writes).await? {
+                Attempt::TooLarge(_) if guard.len() > LEAF_COMPARISONS => {}
+                attempt @ (Attempt::Applied { .. } | Attempt::Conflict | Attempt::TooLarge(_)) => return Ok(attempt),
             }
         }
-        // A member compares at most 100,000 keys of ranges.
-        Ok((
-            apply(session, writes.iter().filter_map(Write::comparison).collect(), writes).await?,
-            false,
-        ))
+        let nested = nest(&std::mem::take(&mut guard), &[prefix, b"0"].concat());
+        apply(session, &[], Some(nested), writes).await
     }
 
     /// Returns a comparison for each range between the keys with a lease.

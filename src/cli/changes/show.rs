@@ -102,12 +102,12 @@ impl Difference {
     }
 
     /// Prints a unified diff. `absent` names a missing old version.
-    pub(in crate::cli) fn print_as(&self, absent: &str) -> Result<(), CliError> {
+    pub(in crate::cli) fn print(&self, absent: Option<&str>) -> Result<(), CliError> {
         let name = |kv: &KeyValue| match kv.mod_revision {
             0 => visible(&kv.key, false),
             revision => format!("{} (revision {revision})", visible(&kv.key, false)),
         };
-        let from = self.old.as_ref().map_or_else(|| absent.to_owned(), name);
+        let from = self.old.as_ref().map_or_else(|| absent.unwrap_or("/dev/null").to_owned(), name);
         let to = self.new.as_ref().map_or_else(|| "/dev/null".to_owned(), name);
         let values = [&self.old, &self.new].map(|kv| kv.as_ref().map_or(&[][..], |kv| &kv.value));
         if self.has_equal_values() {
@@ -137,10 +137,6 @@ impl Difference {
         } else {
             shown
         })
-    }
-
-    pub(in crate::cli) fn print(&self) -> Result<(), CliError> {
-        self.print_as("/dev/null")
     }
 }
 
@@ -175,7 +171,7 @@ impl Report {
         json["dry_run"] = planned.is_some().into();
         match (planned, session.format) {
             (Some(planned), Format::Json) => json["changes"] = planned.iter().map(Difference::to_json).collect(),
-            (Some(planned), Format::Plain | Format::Table) => planned.iter().try_for_each(Difference::print)?,
+            (Some(planned), Format::Plain | Format::Table) => planned.iter().try_for_each(|difference| difference.print(None))?,
             (None, _) => {}
         }
         let Report {

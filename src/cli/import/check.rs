@@ -139,7 +139,7 @@ impl Check {
 /// Adds the current versions of the written keys to `space`.
 async fn read_overwritten(session: &Session, writes: &[Write<u64>], space: &mut Space) -> Result<(), ClientError> {
     let keys = Vec::from_iter(writes.iter().map(|write| &write.key[..]));
-    read_keys(session, &keys)
+    read_keys(session, &keys, None)
         .await?
         .iter()
         .for_each(|current| space.add_overwritten(current.as_slice()));

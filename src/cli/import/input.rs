@@ -5,7 +5,6 @@ use std::io::{self, Read, Seek as _, SeekFrom};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use super::NOTHING_IMPORTED;
 use crate::cli::CliError;
 use crate::cli::io::foreign::HEAD_BYTES;
 
@@ -70,11 +69,11 @@ impl Input {
     }
 
     /// Reads the input to its end, because its last line can override its first.
-    pub(super) fn read_settings(&mut self) -> Result<(), CliError> {
+    pub(super) fn read_settings(&mut self, outcome: &str) -> Result<(), CliError> {
         self.read_ahead(MAX_SETTINGS_BYTES + 1)?;
         if !self.has_ended {
             return Err(CliError::Failed(format!(
-                "{} exceeds {} MiB, the limit for settings: split it, or use JSON lines; {NOTHING_IMPORTED}",
+                "{} exceeds {} MiB, the limit for settings: split it, or use JSON lines; {outcome}",
                 self.name,
                 MAX_SETTINGS_BYTES >> 20
             )));

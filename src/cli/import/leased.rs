@@ -58,7 +58,7 @@ impl LiveLeases {
             Err(ClientError::Refused(problem)) if problem.status < 500 => {}
             Err(error) => return Err(error),
         }
-        match read_keys(session, &keys).await {
+        match read_keys(session, &keys, None).await {
             Err(error) if error.code() == Some("permission_denied") => with_a_lease(&client, &keys).await,
             found => Ok(found?
                 .into_iter()

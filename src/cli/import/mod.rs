@@ -152,7 +152,7 @@ impl InputArgs {
     }
 
     /// Selects the format of the input, and rejects input that has none.
-    fn format_of(&self, input: &Input) -> Result<FileFormat, CliError> {
+    fn format_of(&self, input: &Input, outcome: &str) -> Result<FileFormat, CliError> {
         if let Some(Foreign { what, way }) = foreign::recognise(input.head()) {
             return Err(CliError::Failed(format!("{} is {what}: {way}", input.name)));
         }
@@ -161,12 +161,12 @@ impl InputArgs {
         if let Err(error) = self.text(input.head()).read_to_end(&mut head)
             && InvalidText::of(&error).is_some_and(|invalid| invalid.line == 1 && invalid.fault == Fault::Nul)
         {
-            return Err(before_any_write(InputError::of_read(1, &error)));
+            return Err(before_any_write(InputError::of_read(1, &error), outcome));
         }
         let head = String::from_utf8_lossy(&head);
         let format = self.format(&head)?;
         if !format.has_settings() {
-            detect::expect_json(&self.file, &head).map_err(before_any_write)?;
+            detect::expect_json(&self.file, &head).map_err(|error| before_any_write(error, outcome))?;
         }
         Ok(format)
     }
@@ -177,14 +177,15 @@ impl InputArgs {
         format: FileFormat,
         bytes: R,
         warnings: &mut Vec<String>,
+        outcome: &str,
     ) -> Result<Source<impl io::BufRead + use<R>>, CliError> {
         let text = BufReader::new(self.text(BufReader::with_capacity(READ_BYTES, bytes)));
-        Source::new(format, &self.table, text, warnings).map_err(before_any_write)
+        Source::new(format, &self.table, text, warnings).map_err(|error| before_any_write(error, outcome))
     }
 
     /// Finds the repeated keys of settings.
     fn find_repeats(&self, format: FileFormat, input: &Input) -> Result<Repeats, CliError> {
-        let mut source = self.parse(format, input.reader()?, &mut Vec::new())?;
+        let mut source = self.parse(format, input.reader()?, &mut Vec::new(), NOTHING_IMPORTED)?;
         // The next pass reports an error.
         Ok(Repeats::find(std::iter::from_fn(|| match source.next() {
             Ok(Some((line, Item::Entry(entry)))) => Some((line, entry.key)),
@@ -193,8 +194,9 @@ impl InputArgs {
     }
 }
 
-fn before_any_write(InputError { line, why }: InputError) -> CliError {
-    CliError::Failed(format!("line {line}: {why}; {NOTHING_IMPORTED}"))
+/// `outcome` states, in the terms of the command, that no key has changed.
+fn before_any_write(InputError { line, why }: InputError, outcome: &str) -> CliError {
+    CliError::Failed(format!("line {line}: {why}; {outcome}"))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -273,10 +275,10 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         hint("reading keys from the terminal: finish with Ctrl-D");
     }
     let mut input = Input::open(&args.input.file)?;
-    let format = args.input.format_of(&input)?;
+    let format = args.input.format_of(&input, NOTHING_IMPORTED)?;
     let mut repeats = None;
     if format.has_settings() {
-        input.read_settings()?;
+        input.read_settings(NOTHING_IMPORTED)?;
         repeats = Some(args.input.find_repeats(format, &input)?);
     }
     let repeats = repeats.as_ref();
@@ -486,7 +488,10 @@ impl<'a> Import<'a> {
             bar.set_draw_target(indicatif::ProgressDrawTarget::hidden());
         }
         let mut warnings = Vec::new();
-        let mut source = self.args.input.parse(self.format, bar.wrap_read(input.reader()?), &mut warnings)?;
+        let mut source = self
+            .args
+            .input
+            .parse(self.format, bar.wrap_read(input.reader()?), &mut warnings, NOTHING_IMPORTED)?;
         let result = self.read(&mut source).await;
         bar.finish_and_clear();
         if let Source::Flat(flat) = &source {

@@ -37,7 +37,7 @@ impl Content {
 async fn read_current(session: &Session, writes: &[Write<u64>]) -> Result<Vec<Option<Content>>, ClientError> {
     let is_valid = |write: &&Write<u64>| write.check_key().is_ok();
     let keys = Vec::from_iter(writes.iter().filter(is_valid).map(|write| &write.key[..]));
-    let mut found = read_keys(session, &keys).await?.into_iter();
+    let mut found = read_keys(session, &keys, None).await?.into_iter();
     let content = |write| {
         let kv = if is_valid(&write) { found.next()?? } else { return None };
         Some(Content {

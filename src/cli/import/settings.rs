@@ -12,6 +12,8 @@ use super::{FileFormat, InputArgs, Source, before_any_write};
 use crate::cli::CliError;
 use crate::cli::io::output::warn;
 
+const NOTHING_WRITTEN: &str = "nothing was written";
+
 impl InputArgs {
     /// Returns the last value of each name, with `prefix` before the name.
     pub(in crate::cli) fn read_settings(&self, prefix: &[u8]) -> Result<Vec<KeyValue>, CliError> {
@@ -21,17 +23,20 @@ impl InputArgs {
             ));
         }
         let mut input = Input::open(&self.file)?;
-        let format = Some(self.format_of(&input)?).filter(|format| format.has_settings());
-        input.read_settings()?;
+        let format = Some(self.format_of(&input, NOTHING_WRITTEN)?).filter(|format| format.has_settings());
+        input.read_settings(NOTHING_WRITTEN)?;
         let (mut warnings, mut overridden, mut settings) = (Vec::new(), Overridden::default(), HashMap::new());
-        let mut source = self.parse(format.unwrap_or(FileFormat::JsonMap), input.reader()?, &mut warnings)?;
-        while let Some((line, item)) = source.next().map_err(before_any_write)? {
+        let mut source = self.parse(
+            format.unwrap_or(FileFormat::JsonMap),
+            input.reader()?,
+            &mut warnings,
+            NOTHING_WRITTEN,
+        )?;
+        let invalid = |error| before_any_write(error, NOTHING_WRITTEN);
+        while let Some((line, item)) = source.next().map_err(invalid)? {
             let Item::Entry(entry) = item else { continue };
             if entry.key.is_empty() || entry.ttl.is_some() || entry.had_lease {
-                return Err(before_any_write(InputError::new(
-                    line,
-                    "a sync needs a name, and supports no ttl or lease",
-                )));
+                return Err(invalid(InputError::new(line, "a sync needs a name, and supports no ttl or lease")));
             }
             let key = [prefix, &entry.key].concat();
             if let Some((earlier, _)) = settings.insert(entry.key, (line, entry.value.unwrap_or_default())) {

@@ -11,7 +11,7 @@ use crate::cli::CliError;
 use crate::cli::backup::online::args::{OnlineArgs, requires_prefix};
 use crate::cli::backup::online::no_space;
 use crate::cli::backup::online::summary::Summary;
-use crate::cli::changes::compare::{Difference, State, compare};
+use crate::cli::changes::compare::{Difference, State, at_retained, compare};
 use crate::cli::changes::moment::{Point, revision_at, revision_of_key_at};
 use crate::cli::changes::show::Effect;
 use crate::cli::changes::space::{Shortfall, Space};
@@ -90,7 +90,7 @@ pub(crate) async fn diff(session: &Session, args: &DiffArgs) -> Result<(), CliEr
         let changes = Vec::from_iter(differences.iter().map(Difference::to_json));
         return output::json(&serde_json::json!({"from_revision": from, "to_revision": to, "changes": changes}));
     }
-    differences.iter().try_for_each(Difference::print)
+    differences.iter().try_for_each(|difference| difference.print(None))
 }
 
 async fn revision_of(session: &Session, prefix: &[u8], typed: &OsString) -> Result<u64, CliError> {
@@ -102,10 +102,14 @@ async fn revision_of(session: &Session, prefix: &[u8], typed: &OsString) -> Resu
     match revision_at(session, prefix, session.revision().await?, time_ms, &|| Ok(())).await? {
         // Revision 1 is the empty store.
         (revision, true) | (revision @ 1, false) => Ok(revision),
-        (oldest, false) => Err(CliError::Failed(format!(
-            "the history starts after {}: specify a revision, such as {oldest}",
-            format_time(time_ms)
-        ))),
+        (before_first_change, false) => {
+            let range = Range::prefix(prefix);
+            let (_, oldest) = at_retained(before_first_change, |revision| session.client.count(&range, Some(revision))).await?;
+            let time = format_time(time_ms);
+            Err(CliError::Failed(format!(
+                "the history starts after {time}: specify a revision, such as {oldest}"
+            )))
+        }
     }
 }
 
@@ -122,7 +126,7 @@ async fn diff_key(session: &Session, key: &[u8], from: u64, to: Option<u64>) -> 
     if session.format == Format::Json {
         return output::json(&serde_json::json!({"from": from, "to": to}));
     }
-    Difference { old: from, new: to }.print()
+    Difference { old: from, new: to }.print(None)
 }
 
 /// Reads a key at a revision. A compacted revision works if the version of that time survived the compaction, because `log` lists that

@@ -5,18 +5,21 @@ use std::ffi::OsString;
 
 use clap::Args;
 use metcd_client::v1::{Event, EventKind};
-use metcd_client::{Changes, ClientError, HistoryOptions, PastChange, Range};
+use metcd_client::{Changes, ClientError, HistoryOptions, ListOptions, PastChange, Range};
 
 use super::history::one_change;
 use super::kv::shortened;
 use super::missing::{self, Lookup};
-use crate::cli::changes::compare::{Difference, State};
+use crate::cli::changes::compare::{Difference, at_retained, read_keys};
 use crate::cli::changes::moment::{Point, time_ms};
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key};
 use crate::cli::export::{Unit, progress};
 use crate::cli::io::output::{self, Format, Table, visible};
 use crate::cli::{CliError, print};
+
+/// The user of a compacted revision takes one request, so `--user` checks at most this many of them per revision of `--limit`.
+const LOOKUPS_PER_RESULT: u64 = 10;
 
 /// `metcd log`
 #[derive(Debug, Args)]
@@ -77,19 +80,21 @@ impl Selection<'_> {
 
     /// Adds the versions that have survived a compaction, which only the history of a single key contains. Returns whether more exist.
     async fn add_survivors(&mut self, session: &Session, prefix: &[u8]) -> Result<bool, ClientError> {
-        let mut oldest = 1;
-        let mut keys = loop {
-            match State::at(session, prefix, Some(oldest)).await {
-                Ok((keys, _)) => break keys,
-                Err(error) => {
-                    oldest = error
-                        .problem()
-                        .and_then(|problem| problem.compacted_revision)
-                        .filter(|newer| *newer > oldest)
-                        .ok_or(error)?
-                }
-            }
+        let range = &Range::prefix(prefix);
+        let scan = |revision| async move {
+            let options = ListOptions {
+                revision: Some(revision),
+                keys_only: true,
+                ..ListOptions::default()
+            };
+            session.client.scan(range, &options).await
         };
+        let (mut keys, oldest) = at_retained(1, scan).await?;
+        let lookups = match self.args.user {
+            Some(_) => self.args.limit.max(10).saturating_mul(LOOKUPS_PER_RESULT),
+            None => self.left(),
+        };
+        let (first, mut is_cut) = (self.changes.len(), false);
         let mut revisions = BTreeMap::<u64, Vec<Event>>::new();
         while let Some(kv) = keys.next().await? {
             if self.before.is_none_or(|before| kv.mod_revision < before) {
@@ -99,8 +104,9 @@ impl Selection<'_> {
                     prev: None,
                 });
             }
-            if self.args.user.is_none() && revisions.len() as u64 > self.left().saturating_add(1) {
+            if revisions.len() as u64 > lookups {
                 revisions.pop_first();
+                is_cut = true;
             }
         }
         while self.left() > 0
@@ -123,7 +129,19 @@ impl Selection<'_> {
                 events,
             });
         }
-        Ok(!revisions.is_empty())
+        let events = self.changes[first..].iter().flat_map(|change| &change.events);
+        let shown = Vec::from_iter(events.map(|event| &event.kv.key[..]));
+        let (versions, _) = at_retained(oldest, |revision| read_keys(session, &shown, Some(revision))).await?;
+        let mut versions = versions.into_iter();
+        for change in &mut self.changes[first..] {
+            // A further compaction can have deleted the version.
+            change.events.retain_mut(|event| {
+                let version = versions.next().flatten().filter(|kv| kv.mod_revision == event.kv.mod_revision);
+                version.map(|kv| event.kv = kv).is_some()
+            });
+        }
+        self.changes.retain(|change| !change.events.is_empty());
+        Ok(is_cut || !revisions.is_empty())
     }
 }
 
@@ -167,8 +185,8 @@ pub(crate) async fn run(session: &Session, args: &LogArgs) -> Result<(), CliErro
     let is_for_people = session.format != Format::Json;
     match (found.changes.is_empty() && is_for_people, found.before) {
         (true, None) => return Err(no_history(session, &keys).await),
-        (true, Some(_)) => output::warn("note: no retained change matches --since and --user"),
-        (false, _) => show(
+        (true, Some(_)) if !has_more || found.has_reached_since => output::warn("note: no retained change matches --since and --user"),
+        (true, Some(_)) | (false, _) => show(
             session,
             found.changes,
             found.before.filter(|_| has_more && !found.has_reached_since),
@@ -193,8 +211,8 @@ fn print_patch(Event { kind, kv, prev }: &Event) -> Result<(), CliError> {
     match (difference.has_equal_values(), kv.version) {
         (true, 0) => print(&format!("Deleted {key}, whose value is compacted\n")),
         (true, _) => print(&format!("Wrote {key} with the same value\n")),
-        (false, 1) => difference.print(),
-        (false, _) => difference.print_as(&format!("{key} (compacted)")),
+        (false, 1) => difference.print(None),
+        (false, _) => difference.print(Some(&format!("{key} (compacted)"))),
     }
 }
 

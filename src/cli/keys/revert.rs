@@ -63,7 +63,7 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
     let writes = Vec::from_iter(keys.values().filter(is_needed).map(Difference::write));
     (report.unchanged, report.skipped) = ((keys.len() - writes.len()) as u64, lost.count + new_leased.count + kept.count);
     if !args.dry_run && !writes.is_empty() {
-        match guard::apply(&session, guard, &writes).await? {
+        match guard::apply(&session, &guard, None, &writes).await? {
             Attempt::Applied { revision } => {
                 (report.revision, report.revert) = (Some(revision), Some(format!("metcd revert {revision}{}", session.flags)))
             }
@@ -75,7 +75,8 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
             }
             Attempt::TooLarge(error) => {
                 return Err(CliError::Failed(format!(
-                    "the revert does not fit into one transaction: {error}. Raise the limit, or use `metcd{} restore --revision {} --prefix PREFIX`",
+                    "the revert does not fit into one transaction: {error}. Raise the limit, or use \
+                     `metcd{} restore --revision {} --delete-new --prefix PREFIX`, which also undoes all later changes of that prefix",
                     session.flags,
                     revision - 1
                 )));

@@ -9,7 +9,6 @@ use super::copy::KeyCopy;
 use super::summary::Summary;
 use crate::cli::CliError;
 use crate::cli::changes::batch::{Batch, Change, Write};
-use crate::cli::changes::compare::take_lowest;
 use crate::cli::changes::show::Effect;
 
 /// The keys of the prefix at the restored moment.
@@ -90,7 +89,10 @@ impl<'a> Plan<'a> {
             self.cluster.interrupt.check()?;
             self.progress
                 .reach(self.old.keys.count - self.old.keys.unread + self.live.count - self.live.unread);
-            let (old, live) = take_lowest(&mut self.next_old, &mut self.next_live, |kv| &kv.key);
+            let (old, live) = (
+                self.next_old.take_if(|kv| kv.key == key),
+                self.next_live.take_if(|kv| kv.key == key),
+            );
             if old.is_some() {
                 self.next_old = self.old.keys.next_key()?;
             }

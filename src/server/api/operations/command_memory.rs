@@ -101,12 +101,22 @@ fn no_memory(shared: &NodeShared, selected_bytes: u64) -> FailedRequest {
 /// apply selects their keys. The local state gives both estimates.
 async fn reserve_for_gets(reader: &StateReader, scans: &Scans, context: &Context<'_>, body: &Body) -> Result<u64, FailedRequest> {
     let Body::Txn(txn) = body else { return Ok(0) };
-    let (max_bytes, mut ranges) = (txn.max_response_bytes, Vec::new());
-    collect_large_gets(txn, max_bytes, reader.revision(), &mut ranges);
-    let Some(first) = ranges.first().cloned() else { return Ok(0) };
+    let (max_bytes, max_keys, mut branches) = (txn.max_response_bytes, key_limit(txn), Vec::new());
+    collect_large_gets(txn, max_bytes, reader.revision(), &mut branches);
+    let Some(first) = branches.iter().flatten().next().cloned() else {
+        return Ok(0);
+    };
+    let has_many = branches.iter().map(Vec::len).sum::<usize>() > FEW_KEYS;
     let measure = move |reader: &StateReader, admit: Admit<'_>| {
         let (mut bytes, mut selected) = (0, 0);
-        for range in &ranges {
+        let ranges = branches.iter().flat_map(|ranges| {
+            if has_many {
+                up_to_key_limit(reader, ranges, max_keys)
+            } else {
+                ranges
+            }
+        });
+        for range in ranges {
             // The gets of the other branch can have filled the result. The selection then follows from the first keys and the count.
             let mut range = RangeQuery::clone(range);
             if bytes >= max_bytes {
@@ -122,8 +132,28 @@ async fn reserve_for_gets(reader: &StateReader, scans: &Scans, context: &Context
         admit(bytes);
         Ok(if selected > SMALL_READ_BYTES { selected } else { 0 })
     };
-    let reserved = scans.page(reader, Threads::OfRange(&first), context.queue_deadline(), measure, |bytes| bytes);
+    let threads = if has_many { Threads::Scans } else { Threads::OfRange(&first) };
+    let reserved = scans.page(reader, threads, context.queue_deadline(), measure, |bytes| bytes);
     Box::pin(context.in_queue(reserved)).await
+}
+
+fn key_limit(txn: &Txn) -> u64 {
+    if txn.max_keys == 0 { u64::MAX } else { txn.max_keys }
+}
+
+/// Returns the gets of a branch before the one at which apply would reject the transaction.
+fn up_to_key_limit<'a>(reader: &StateReader, ranges: &'a [Arc<RangeQuery>], max_keys: u64) -> &'a [Arc<RangeQuery>] {
+    let mut keys = 0;
+    let fits = |range: &&Arc<RangeQuery>| {
+        let count = RangeQuery {
+            count_only: true,
+            revision: range.revision,
+            ..RangeQuery::of(range.span.clone())
+        };
+        keys += reader.range(&count).map_or(0, |page| page.count);
+        keys <= max_keys
+    };
+    &ranges[..ranges.iter().take_while(fits).count()]
 }
 
 fn limit_to_sample(range: &mut RangeQuery) {
@@ -132,55 +162,64 @@ fn limit_to_sample(range: &mut RangeQuery) {
     range.keys_only = false;
 }
 
-/// Adds the gets of all branches that can hold more than [`FEW_KEYS`]. The transactions of locks have none.
-fn collect_large_gets(txn: &Txn, max_bytes: u64, current: u64, ranges: &mut Vec<Arc<RangeQuery>>) {
-    for op in txn.then.iter().chain(&txn.or_else) {
-        if let Some(TxnOpBody::Txn(nested)) = &op.body {
-            collect_large_gets(nested, max_bytes, current, ranges);
+/// Adds a list for each branch, with its gets that can hold more than [`FEW_KEYS`]. The transactions of locks have none.
+fn collect_large_gets(txn: &Txn, max_bytes: u64, current: u64, branches: &mut Vec<Vec<Arc<RangeQuery>>>) {
+    for branch in [&txn.then, &txn.or_else] {
+        let mut ranges = Vec::new();
+        for op in branch {
+            if let Some(TxnOpBody::Txn(nested)) = &op.body {
+                collect_large_gets(nested, max_bytes, current, branches);
+            }
+            let Some(TxnOpBody::Get(get)) = &op.body else { continue };
+            let limit = if get.limit == 0 { DEFAULT_GET_LIMIT } else { get.limit };
+            let limit = if get.is_unlimited { u64::MAX } else { limit };
+            if get.count_only || get.span.is_single() || (limit <= FEW_KEYS as u64 && get.sort_by() != SortBy::Value) {
+                continue;
+            }
+            ranges.push(Arc::new(RangeQuery {
+                // A lagging member does not have the revision yet.
+                revision: get.revision.filter(|revision| *revision <= current),
+                limit: limit.min(max_bytes / RESPONSE_OVERHEAD) as usize,
+                descending: get.descending,
+                keys_only: get.keys_only,
+                max_bytes: max_bytes as usize,
+                sort_by: get.sort_by(),
+                ..RangeQuery::of(get.span.clone())
+            }));
         }
-        let Some(TxnOpBody::Get(get)) = &op.body else { continue };
-        let limit = if get.limit == 0 { DEFAULT_GET_LIMIT } else { get.limit };
-        let limit = if get.is_unlimited { u64::MAX } else { limit };
-        if get.count_only || get.span.is_single() || (limit <= FEW_KEYS as u64 && get.sort_by() != SortBy::Value) {
-            continue;
-        }
-        ranges.push(Arc::new(RangeQuery {
-            // A lagging member does not have the revision yet.
-            revision: get.revision.filter(|revision| *revision <= current),
-            limit: limit.min(max_bytes / RESPONSE_OVERHEAD) as usize,
-            descending: get.descending,
-            keys_only: get.keys_only,
-            max_bytes: max_bytes as usize,
-            sort_by: get.sort_by(),
-            ..RangeQuery::of(get.span.clone())
-        }));
+        branches.extend((!ranges.is_empty()).then_some(ranges));
     }
 }
 
-/// The count of a range can wait for the disk, which must not delay the other requests of this thread.
+/// The count of a range can wait for the disk, and many counts take long. Neither must delay the other requests of this thread.
 async fn measure_deletions(node: &Node, body: &Body) -> Result<u64, FailedRequest> {
-    let has_range = matches!(body, Body::DeleteRange(_)) || matches!(body, Body::Txn(txn) if deletes_range(txn));
-    if !has_range || !node.shared().store.keeps_records() {
+    let ranges = if let Body::Txn(txn) = body {
+        range_deletions(txn)
+    } else {
+        usize::from(matches!(body, Body::DeleteRange(_)))
+    };
+    if ranges == 0 || (ranges <= FEW_KEYS && !node.shared().store.keeps_records()) {
         return Ok(bytes_to_delete(node.reader(), body));
     }
     let (reader, body) = (node.reader().clone(), body.clone());
     Box::pin(blocking(move || Ok(bytes_to_delete(&reader, &body)))).await
 }
 
-fn deletes_range(txn: &Txn) -> bool {
-    txn.then.iter().chain(&txn.or_else).any(|op| match &op.body {
-        Some(TxnOpBody::Delete(delete)) => !delete.span.is_single(),
-        Some(TxnOpBody::Txn(nested)) => deletes_range(nested),
-        Some(TxnOpBody::Get(_) | TxnOpBody::Put(_)) | None => false,
-    })
+fn range_deletions(txn: &Txn) -> usize {
+    let of_operation = |op: &TxnOp| match &op.body {
+        Some(TxnOpBody::Delete(delete)) => usize::from(!delete.span.is_single()),
+        Some(TxnOpBody::Txn(nested)) => range_deletions(nested),
+        Some(TxnOpBody::Get(_) | TxnOpBody::Put(_)) | None => 0,
+    };
+    txn.then.iter().chain(&txn.or_else).map(of_operation).sum()
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other commands of clients delete no keys")]
 fn bytes_to_delete(reader: &StateReader, body: &Body) -> u64 {
     match body {
         Body::Delete(_) => DELETED_KEY_BYTES,
-        Body::DeleteRange(delete) => bytes_of_range(reader, delete),
-        Body::Txn(txn) => bytes_of_transaction(reader, txn),
+        Body::DeleteRange(delete) => measure_range(reader, delete).0,
+        Body::Txn(txn) => measure_transaction(reader, txn, key_limit(txn)).0,
         Body::LeaseRevoke(revoke) => match reader.count_lease_keys(revoke.id, usize::MAX) {
             count @ ..=MAX_ATOMIC_KEYS => count as u64 * DELETED_KEY_BYTES,
             // Such a lease is deleted in steps.
@@ -190,19 +229,32 @@ fn bytes_to_delete(reader: &StateReader, body: &Body) -> u64 {
     }
 }
 
-fn bytes_of_transaction(reader: &StateReader, txn: &Txn) -> u64 {
-    let of_operation = |op: &TxnOp| match &op.body {
-        Some(TxnOpBody::Delete(delete)) => bytes_of_range(reader, delete),
-        Some(TxnOpBody::Txn(nested)) => bytes_of_transaction(reader, nested),
-        Some(TxnOpBody::Get(_) | TxnOpBody::Put(_)) | None => 0,
+/// Returns the most memory that a branch needs, and the fewest keys that a branch visits.
+fn measure_transaction(reader: &StateReader, txn: &Txn, max_keys: u64) -> (u64, u64) {
+    let of_branch = |branch: &[TxnOp]| {
+        let (mut bytes, mut keys) = (0, 0);
+        for op in branch {
+            let (more_bytes, more_keys) = match &op.body {
+                Some(TxnOpBody::Delete(delete)) => measure_range(reader, delete),
+                Some(TxnOpBody::Txn(nested)) => measure_transaction(reader, nested, max_keys - keys),
+                Some(TxnOpBody::Get(_) | TxnOpBody::Put(_)) | None => (0, 0),
+            };
+            (bytes, keys) = (bytes + more_bytes, keys + more_keys);
+            // Apply rejects this branch with its own error.
+            if keys > max_keys {
+                return (0, keys);
+            }
+        }
+        (bytes, keys)
     };
-    let of_branch = |branch: &[TxnOp]| branch.iter().map(of_operation).sum::<u64>();
-    of_branch(&txn.then).max(of_branch(&txn.or_else))
+    let (then, or_else) = (of_branch(&txn.then), of_branch(&txn.or_else));
+    (then.0.max(or_else.0), then.1.min(or_else.1))
 }
 
-fn bytes_of_range(reader: &StateReader, delete: &DeleteRange) -> u64 {
+/// Returns the memory of a deletion, and the number of keys in its range.
+fn measure_range(reader: &StateReader, delete: &DeleteRange) -> (u64, u64) {
     if delete.span.is_single() {
-        return DELETED_KEY_BYTES;
+        return (DELETED_KEY_BYTES, 0);
     }
     let sample = RangeQuery {
         limit: SAMPLE_KEYS,
@@ -211,13 +263,13 @@ fn bytes_of_range(reader: &StateReader, delete: &DeleteRange) -> u64 {
         ..RangeQuery::of(delete.span.clone())
     };
     // The read fails while a snapshot replaces the state.
-    let Ok(page) = reader.range(&sample) else { return 0 };
+    let Ok(page) = reader.range(&sample) else { return (0, 0) };
     // Apply rejects this command with its own error.
     if delete.max_keys != 0 && page.count > delete.max_keys {
-        return 0;
+        return (0, page.count);
     }
     let mean_length = page.kvs.iter().map(|kv| kv.key.len()).sum::<usize>() / page.kvs.len().max(1);
-    deletion_bytes(page.count, mean_length as u64)
+    (deletion_bytes(page.count, mean_length as u64), page.count)
 }
 
 #[cfg(test)]
@@ -226,6 +278,38 @@ mod tests {
     use metcd_core::kv_store::MemoryStore;
     use metcd_core::state::command::KeySpan;
     use metcd_core::testing::fixtures::{entry_of, put_of, single_member};
+
+    #[test]
+    fn measurement_of_a_branch_ends_at_the_key_limit() {
+        let mut state = single_member(Arc::new(MemoryStore::new())).unwrap();
+        state
+            .apply(&[entry_of(2, 1, (1..=10).map(|seq| put_of(format!("{seq}"))))])
+            .unwrap();
+        let (reader, span) = (state.reader(), KeySpan::prefix(b""));
+        let gets = vec![Arc::new(RangeQuery::of(span.clone())); 100];
+        assert_eq!(up_to_key_limit(&reader, &gets, 30).len(), 3);
+
+        let delete = TxnOp {
+            body: Some(TxnOpBody::Delete(DeleteRange {
+                span,
+                ..DeleteRange::default()
+            })),
+        };
+        let measure = |then, or_else| {
+            let txn = Txn {
+                then: vec![delete.clone(); then],
+                or_else: vec![delete.clone(); or_else],
+                ..Txn::default()
+            };
+            measure_transaction(&reader, &txn, 30)
+        };
+        let (one, _) = measure(1, 0);
+        assert!(one > 0);
+        assert_eq!(
+            [measure(3, 0), measure(100, 1), measure(100, 100)],
+            [(3 * one, 0), (one, 10), (0, 40)]
+        );
+    }
 
     #[test]
     fn sample_of_a_list_without_values_is_short_and_gives_the_same_selection() {

@@ -50,8 +50,12 @@ fn members_are_added_as_learners_and_removed() {
     assert!(twice.contains("cannot be used with"), "{twice}");
     let list = server.ok(&["member", "list"]);
     assert_contains(&list, &["four", "learner"]);
-    server.fails_with(1, &["member", "add", &peer, "--id", "5", "--learner"], "(member_exists)");
-    server.ok(&["member", "remove", "4"]);
+    let error = server.fails(1, &["member", "add", &peer, "--id", "5", "--learner", "--endpoints", &server.url]);
+    assert_contains(
+        &error,
+        &["(member_exists)", &format!("`metcd --endpoints {} member remove 4`", server.url)],
+    );
+    succeeds(&mut as_printed(advised_commands(&error)[0], "/".as_ref()));
     assert!(server.fails(1, &["member", "add", &peer, "--id", "4"]).contains("(member_id_used)"));
 }
 

@@ -553,6 +553,10 @@ mod tests {
         field.details = None;
         assert_eq!(Shortfall::of_rejection("", Some(&field), "").remedy, "any wording");
         field.remedy = "run `metcd quota set p/ 2`".to_owned();
-        assert!(Shortfall::of_rejection("", Some(&field), " --local").remedy.contains("add --local"));
+        assert!(
+            Shortfall::of_rejection("", Some(&field), " --local")
+                .remedy
+                .contains("--local quota")
+        );
     }
 }

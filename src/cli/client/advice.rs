@@ -1,5 +1,7 @@
-//! The advice of the command line. It follows from the codes and fields of a response, and the text of a server is never changed.
+//! The advice of the command line. It follows from the codes and fields of a response. Where these are missing, only the commands in the
+//! text of the server change.
 
+use clap::Subcommand as _;
 use metcd_client::remedy::{self, Remedies};
 use metcd_client::{ClientError, Problem, Shortage as Reported};
 use metcd_core::resources::{Commands, Shortage};
@@ -7,6 +9,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::ClientCommand;
 use crate::cli::io::steps;
 
 /// The flags of this process that select the cluster.
@@ -28,17 +31,24 @@ pub(crate) fn metcd() -> String {
     format!("metcd{}", FLAGS.lock())
 }
 
-/// Returns the text of a server. If it advises a command, a further sentence names the flags for the same cluster.
+/// Adds the flags to each client command in the text of a server, because a copied command must not reach another cluster. Membership
+/// conflicts and the shortages of 0.8.0 have no fields from which their commands could be written.
 pub(crate) fn of_server(text: &str) -> String {
     with_flags(text, &FLAGS.lock())
 }
 
 /// Like [`of_server`], for the cluster that these flags select.
 pub(crate) fn with_flags(text: &str, flags: &str) -> String {
-    match !flags.is_empty() && steps::has_command(text) {
-        true => format!("{text}. For this cluster, add{flags} to each client command"),
-        false => text.to_owned(),
+    let (mut done, mut rest) = (String::new(), text);
+    while let Some((before, command, after)) = steps::next_command(rest) {
+        let (program, arguments) = command.split_at("`metcd".len());
+        let name = arguments.split([' ', '`']).nth(1).unwrap_or_default();
+        // A restore of a snapshot is advised for a data directory.
+        let connects = ClientCommand::has_subcommand(name) && name != "snapshot";
+        done.extend([before, program, if connects { flags } else { "" }, arguments]);
+        rest = after;
     }
+    done + rest
 }
 
 /// Returns the value in a field of details, unless it is missing or comes from a newer release.
@@ -57,16 +67,15 @@ pub(crate) fn with_commands(message: impl FnOnce(Commands<'_>) -> String) -> Str
 /// Returns the message of a shortage, for which the server has sent `text`.
 pub(crate) fn of_shortage(text: &str, reported: Option<&Reported>, commands: Commands<'_>) -> String {
     let Some(reported) = reported else { return of_server(text) };
-    // This limit has only one advice, so it needs no details.
-    let of_store = (reported.limit == "store").then_some(Shortage::Store { bytes: 0, max_bytes: 0 });
-    match details(reported.details.as_ref()).or(of_store) {
+    match details::<Shortage>(reported.details.as_ref()) {
         Some(shortage) => format!("{}: {}", reported.cause, shortage.advice(commands)),
         // Without details, the text has a placeholder for the prefix of a deletion.
         None if reported.limit == "memory" && commands.deleted != Commands::PLAIN.deleted => {
             let Commands { metcd, deleted } = commands;
             format!("{}. For this prefix, run `{metcd} del {deleted} --batches`", of_server(text))
         }
-        None => of_server(text),
+        // The cause can quote a prefix.
+        None => (text.strip_prefix(&reported.cause)).map_or_else(|| of_server(text), |advice| reported.cause.clone() + &of_server(advice)),
     }
 }
 
@@ -99,9 +108,9 @@ fn detail(problem: &Problem, commands: Commands<'_>) -> String {
         ),
         // The metrics port returns the same code.
         ("unknown_route", _) => format!("{detail}. If the endpoint is a client URL, check whether the server is too old for this command"),
-        // The remedy for rejected credentials needs other credentials. The other two messages quote keys, and advise no command.
-        ("unauthenticated" | "permission_denied" | "lock_held", _) => detail.clone(),
-        _ => of_server(detail),
+        // Other messages can quote keys.
+        (code, _) if code == "not_ready" || (problem.status == 409 && code != "lock_held") => of_server(detail),
+        _ => detail.clone(),
     }
 }
 
@@ -134,13 +143,6 @@ mod tests {
         without_details.details = None;
         let message = shown("quota_exceeded", "any wording", Some(without_details));
         assert!(message.contains("`metcd --local=c del --prefix a --batches`"), "{message}");
-        let mut without_details = responses::shortage(&Shortage::Store { bytes: 7, max_bytes: 5 });
-        without_details.details = None;
-        let message = shown("quota_exceeded", "any wording", Some(without_details));
-        assert!(
-            message.contains("holds 7 bytes") && message.contains("`metcd --local=c du`"),
-            "{message}"
-        );
     }
 
     #[test]
@@ -151,9 +153,9 @@ mod tests {
     }
 
     #[test]
-    fn flags_of_the_cluster_are_not_advised_for_a_server() {
-        let message = with_flags("Add a data member with `metcd serve`", " --local");
-        assert!(message.ends_with("add --local to each client command"), "{message}");
+    fn only_client_commands_of_a_server_get_the_flags() {
+        let text = |flags| format!("`metcd serve`, `metcd{flags} du` or `metcd{flags} quota set '`metcd du`' 2B`");
+        assert_eq!(with_flags(&text(""), " --local"), text(" --local"));
     }
 
     #[test]

@@ -30,13 +30,8 @@ pub(super) fn lines(message: &str) -> Vec<String> {
     lines
 }
 
-/// Returns whether a text contains a command in backticks.
-pub(crate) fn has_command(text: &str) -> bool {
-    next_command(text).is_some()
-}
-
 /// Splits a text around its first command. A quoted argument can contain a backtick.
-fn next_command(text: &str) -> Option<(&str, &str, &str)> {
+pub(crate) fn next_command(text: &str) -> Option<(&str, &str, &str)> {
     let (before, rest) = text.split_at(text.find(COMMAND_START)?);
     let (mut is_quoted, mut has_escapes, mut is_escaped, mut previous) = (false, true, false, ' ');
     for (at, c) in rest.char_indices().skip(1) {

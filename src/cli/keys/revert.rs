@@ -146,7 +146,8 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
     }
     let Some(range) = used.first() else {
         return Err(CliError::Failed(format!(
-            "the history has no readable change at revision {revision}: take a revision from `metcd log`"
+            "the history has no readable change at revision {revision}: take a revision from `metcd{} log`",
+            session.flags
         )));
     };
     if is_restricted {
@@ -230,7 +231,8 @@ async fn check_unchanged(session: &Session, ranges: &[Range], keys: &Inverse, re
     match named.count {
         0 => Ok(()),
         _ => Err(CliError::NotMet(format!(
-            "{named} have changed since revision {revision}, so nothing was written: `metcd log` shows their changes"
+            "{named} have changed since revision {revision}, so nothing was written: `metcd{} log` shows their changes",
+            session.flags
         ))),
     }
 }

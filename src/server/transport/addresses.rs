@@ -9,9 +9,11 @@ use reqwest::Url;
 use super::error::url_of;
 
 /// Error codes that indicate a different server at the peer's address.
-pub(super) const WRONG_SERVER_CODES: [&str; 2] = [WRONG_RECEIVER, "cluster_mismatch"];
-/// The code for a request to another member. It also covers a replacement, because an older sender tries its next address only then.
+pub(super) const WRONG_SERVER_CODES: [&str; 3] = [WRONG_RECEIVER, SUCCESSION, "cluster_mismatch"];
 pub(super) const WRONG_RECEIVER: &str = "wrong_receiver";
+/// A new member has the address of the receiver, which needs no operator. A response has [`WRONG_RECEIVER`] and this name as a field,
+/// because 0.8.0 would not try its next address after another code.
+pub(super) const SUCCESSION: &str = "receiver_replaced";
 
 /// The addresses of one peer. The current address is used until it fails.
 pub(super) struct PeerAddresses(Mutex<Inner>);

@@ -24,7 +24,7 @@ use metcd_core::sender::{StreamKind, TransportLimits};
 use reqwest::Url;
 use serde_json::json;
 
-use super::addresses::WRONG_RECEIVER;
+use super::addresses::{SUCCESSION, WRONG_RECEIVER};
 use super::checksum::{self, Corrupted, OLD_RELEASE, UPGRADE_STEP};
 use super::duplex::{self, Frame, FrameError};
 use super::snapshot_in::{ReceiveError, Receiver};
@@ -109,6 +109,8 @@ impl Problem {
         if *code == UNKNOWN_ROUTE {
             // Signal to a client at the wrong port that its request had no effect.
             document["outcome"] = "not_applied".into();
+        } else if *code == SUCCESSION {
+            (document["code"], document[SUCCESSION]) = (WRONG_RECEIVER.into(), true.into());
         }
         document
     }
@@ -353,15 +355,13 @@ impl Inner {
         if addressing.to == self.identity.member {
             return Ok(());
         }
-        let (is_successor, code) = (self.service.may_succeed(addressing.to), WRONG_RECEIVER);
-        let cause = if is_successor {
-            "a new member has this address"
-        } else {
-            "a peer URL is wrong"
+        let (code, cause) = match self.service.may_succeed(addressing.to) {
+            // 0.8.0 compares this text.
+            true => (SUCCESSION, "a new member has this address"),
+            false => (WRONG_RECEIVER, "a peer URL is wrong"),
         };
         let detail = format!("this is member {}, not {}: {cause}", self.identity.member, addressing.to);
-        self.rejections.note_as(is_successor, addressing.from, code, &detail);
-        Err(PeerRejection { code, detail })
+        self.note(addressing, PeerRejection { code, detail })
     }
 
     fn check_sender(&self, addressing: &Addressing) -> Result<(), PeerRejection> {

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use reqwest::Request;
 
+use super::addresses::SUCCESSION;
 use super::checksum;
 use super::duplex::Frame;
 use super::error::with_sources;
@@ -117,5 +118,6 @@ pub(super) async fn read_problem(mut response: reqwest::Response) -> (String, St
 fn parse_problem(body: &[u8]) -> (String, String) {
     let problem: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     let text = |name: &str| problem.get(name).and_then(|value| value.as_str()).unwrap_or_default().to_owned();
-    (text("code"), text("detail"))
+    let code = (problem[SUCCESSION] == true).then(|| SUCCESSION.to_owned());
+    (code.unwrap_or_else(|| text("code")), text("detail"))
 }

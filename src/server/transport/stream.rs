@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use reqwest::{Method, Request};
 use tokio::time::sleep_until;
 
-use super::addresses::{WRONG_RECEIVER, WRONG_SERVER_CODES};
+use super::addresses::{SUCCESSION, WRONG_SERVER_CODES};
 use super::checksum::{OLD_RELEASE, UPGRADE_STEP};
 use super::duplex::{Duplex, DuplexEvent};
 use super::http::Client;
@@ -376,27 +376,22 @@ impl PeerStream {
 
 /// Logs each rejection once per peer and code.
 #[derive(Default)]
-pub(super) struct RejectionLog(Mutex<HashSet<(u64, String, bool)>>);
+pub(super) struct RejectionLog(Mutex<HashSet<(u64, String)>>);
 
 /// Maximum number of logged rejections, so that unknown peers cannot exhaust memory or flood the log.
 const MAX_REFUSALS: usize = 256;
 
 impl RejectionLog {
     pub(super) fn note(&self, peer: u64, code: &str, detail: &str) {
-        // Until a member has learned of a replacement, it rejects the new member and sends to the old one. Only the receiver can
-        // distinguish that from a wrong peer URL.
-        self.note_as(code == UNKNOWN || code == WRONG_RECEIVER, peer, code, detail);
-    }
-
-    pub(super) fn note_as(&self, is_expected: bool, peer: u64, code: &str, detail: &str) {
         let mut seen = self.0.lock();
-        if seen.len() >= MAX_REFUSALS || !seen.insert((peer, code.to_owned(), is_expected)) {
+        if seen.len() >= MAX_REFUSALS || !seen.insert((peer, code.to_owned())) {
             return;
         }
         // A removed member learns from these rejections when it can stop.
         if code == MEMBER_REMOVED || code == LEAVING {
             tracing::info!(peer, code, detail, "request of a removed member was rejected");
-        } else if is_expected {
+        } else if code == UNKNOWN || code == SUCCESSION {
+            // Until a member has learned of a replacement, it rejects the new member and sends to the old one.
             tracing::info!(peer, code, detail, "request between peers was rejected");
         } else {
             tracing::warn!(peer, code, detail, "request between peers was rejected");

@@ -1,9 +1,8 @@
 //! Lists of binary keys on each store, and lists during garbage collection.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use metcd_core::kv_store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch};
 use metcd_core::state::command::KeySpan;
 use metcd_core::state::reader::{RangeQuery, StateReader};
 use metcd_storage::store::open;
@@ -11,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::backends::BACKENDS;
+use crate::observed::ObservedStore;
 use crate::support::{Node, delete};
 
 fn keys(reader: &StateReader, prefix: &[u8], descending: bool, limit: usize) -> Vec<Vec<u8>> {
@@ -110,60 +110,9 @@ fn each_store_lists_the_values_of_near_and_distant_revisions() {
     }
 }
 
-type Hook = Mutex<Option<Box<dyn FnMut() + Send>>>;
-
-/// Runs other work where an engine can release its lock.
-#[derive(Default)]
-struct Interleaved {
-    store: MemoryStore,
-    after_scan: Hook,
-    after_change: Hook,
-}
-
-fn call(hook: &Hook) {
-    // The hook itself uses the store.
-    if let Ok(Some(hook)) = hook.try_lock().as_deref_mut() {
-        hook();
-    }
-}
-
-impl KvStore for Interleaved {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError> {
-        self.store.get(table, key)
-    }
-    fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {
-        self.store.scan(table, range, order, visit).inspect(|()| call(&self.after_scan))
-    }
-    fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
-        for op in batch.ops {
-            self.store.write(WriteBatch { ops: vec![op] })?;
-            call(&self.after_change);
-        }
-        Ok(())
-    }
-    fn sync(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
-    fn survives_crashes(&self) -> bool {
-        false
-    }
-    fn keeps_records(&self) -> bool {
-        false
-    }
-    fn clear(&self) -> Result<(), StoreError> {
-        self.store.clear()
-    }
-    fn bytes(&self) -> u64 {
-        self.store.bytes()
-    }
-    fn backend(&self) -> &'static str {
-        "memory"
-    }
-}
-
 /// Deletes each second key, and compacts without garbage collection.
-fn with_garbage(count: u32) -> (Arc<Interleaved>, Node) {
-    let store = Arc::new(Interleaved::default());
+fn with_garbage(count: u32) -> (Arc<ObservedStore>, Node) {
+    let store = Arc::new(ObservedStore::default());
     let mut node = Node::of(store.clone(), &[1]);
     for number in 0..count {
         let key = format!("k{number:04}");
@@ -181,7 +130,7 @@ fn collection_between_two_steps_of_a_list_returns_no_deleted_key() {
     for (count, descending) in [(800, true), (801, true), (800, false)] {
         let (store, mut node) = with_garbage(count);
         let reader = node.reader();
-        *store.after_scan.lock().unwrap() = Some(Box::new(move || node.collect_all_garbage()));
+        *store.after_scan.lock() = Some(Box::new(move || node.collect_all_garbage()));
         assert_eq!(keys(&reader, b"k", descending, usize::MAX).len(), count.div_ceil(2) as usize);
     }
 }
@@ -191,6 +140,6 @@ fn list_within_a_batch_of_the_collection_returns_no_deleted_key() {
     let (store, mut node) = with_garbage(4);
     let reader = node.reader();
     let check = move || assert_eq!(keys(&reader, b"k", false, usize::MAX), [b"k0000", b"k0002"]);
-    *store.after_change.lock().unwrap() = Some(Box::new(check));
+    *store.after_change.lock() = Some(Box::new(check));
     node.collect_all_garbage();
 }

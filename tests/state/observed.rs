@@ -1,4 +1,4 @@
-//! A memory store that records writes and counts reads.
+//! A memory store that records writes, counts reads, and runs other work where an engine can release its lock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +22,18 @@ pub struct ObservedStore {
     pub batches: Mutex<Vec<WriteBatch>>,
     reads: Mutex<BTreeMap<Table, Reads>>,
     interruption: Mutex<Option<Interruption>>,
+    pub after_scan: Hook,
+    /// Runs after each change of a batch.
+    pub after_change: Hook,
+}
+
+type Hook = Mutex<Option<Box<dyn FnMut() + Send>>>;
+
+fn call(hook: &Hook) {
+    // The hook itself uses the store.
+    if let Some(Some(hook)) = hook.try_lock().as_deref_mut() {
+        hook();
+    }
 }
 
 struct Interruption {
@@ -79,15 +91,20 @@ impl KvStore for ObservedStore {
             rows += 1;
             visit(key, value)
         });
-        let mut reads = self.reads.lock();
-        let reads = reads.entry(table).or_default();
-        reads.scans += 1;
-        reads.rows += rows;
-        scanned
+        self.reads.lock().entry(table).or_default().scans += 1;
+        self.reads.lock().entry(table).or_default().rows += rows;
+        scanned.inspect(|()| call(&self.after_scan))
     }
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         self.batches.lock().push(batch.clone());
-        self.store.write(batch)
+        if self.after_change.lock().is_none() {
+            return self.store.write(batch);
+        }
+        for op in batch.ops {
+            self.store.write(WriteBatch { ops: vec![op] })?;
+            call(&self.after_change);
+        }
+        Ok(())
     }
     fn sync(&self) -> Result<(), StoreError> {
         self.store.sync()

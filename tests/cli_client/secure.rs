@@ -232,7 +232,7 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
         let reported = joins(url).expect("a remedy");
         assert_contains(&reported, &["--set cluster.join_ca=FILE"]);
         assert_lacks(&reported, &["--cacert"]);
-        assert!(url != &plain || reported.contains("not its peer URL"), "{reported}");
+        assert!(url != &plain || reported.contains("set --join to https://"), "{reported}");
     }
 
     // Add a member, then renew the certificates. Running members reload them automatically.

@@ -94,6 +94,29 @@ async fn unreachable_joining_member_warns_and_joins_after_its_address_is_fixed()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plaintext_join_at_either_tls_port_advises_the_url_that_works() {
+    let mut cluster = Cluster::start(Setup::of(1).secured(true)).await;
+    for (id, port) in [(2, cluster.node(1).peer_port), (3, cluster.node(1).client_port)] {
+        let node = cluster.joiner(Some(id));
+        node.set_arg("--join", &format!("http://127.0.0.1:{port}"));
+        assert_ne!(node.run_to_exit().await, Some(0));
+        let log = node.log_text();
+        let advised = log.split("set --join to ").nth(1).and_then(|rest| rest.split(". ").next());
+        node.set_arg("--join", advised.expect(&log));
+        cluster.start_member(id).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sender_warns_of_a_peer_url_that_leads_to_another_member() {
+    let mut cluster = Cluster::start(Setup::of(1)).await;
+    let own = format!("http://localhost:{}", cluster.node(1).peer_port);
+    assert_eq!(cluster.post(1, "/members", json!({"id": 2, "peer_url": own})).await.0, 201);
+    let is_warning = |line: &str| line.contains("WARN") && line.contains("peer=2 code=\"wrong_receiver\"");
+    soon("the warning", async || cluster.node(1).log_text().lines().any(is_warning)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_killed_right_after_startup_advertises_its_new_client_url() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     let node = cluster.node(1);

@@ -168,6 +168,8 @@ pub struct Problem {
     pub shortage: Option<Shortage>,
     /// For `timeout`: `scan` if the member was still counting keys, and `revision` if it had not reached the requested revision.
     pub waited_for: Option<String>,
+    /// For `tls_required`: the URL at which the member serves clients.
+    pub client_url: Option<String>,
 }
 
 /// Code for error responses without problem details, which do not come from metcd.
@@ -184,6 +186,7 @@ impl Problem {
             current_revision: None,
             shortage: None,
             waited_for: None,
+            client_url: None,
         }
     }
 

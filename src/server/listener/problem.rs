@@ -60,18 +60,21 @@ pub(super) fn answer(status: u16, member: &AtomicU64) -> Vec<u8> {
         ),
     };
     let status = if title == "Bad Request" { 400 } else { status };
-    document(status, title, code, detail, more, member)
+    document(status, title, code, detail, more, member, None)
 }
 
 /// Like [`answer`] with 400, for a request whose target is valid.
 pub(super) fn invalid_headers(member: &AtomicU64) -> Vec<u8> {
     let detail = "this is not a well-formed HTTP/1.1 or HTTP/2 request (check the headers for control characters, such as a carriage \
                   return after a token from a file)";
-    document(400, "Bad Request", "invalid_request", detail, "", member)
+    document(400, "Bad Request", "invalid_request", detail, "", member, None)
 }
 
-fn document(status: u16, title: &str, code: &str, detail: &str, more: &str, member: &AtomicU64) -> Vec<u8> {
-    let body = serde_json::json!({"type": "about:blank", "title": title, "status": status, "detail": detail, "code": code, "outcome": "not_applied"});
+fn document(status: u16, title: &str, code: &str, detail: &str, more: &str, member: &AtomicU64, client_url: Option<&str>) -> Vec<u8> {
+    let mut body = serde_json::json!({"type": "about:blank", "title": title, "status": status, "detail": detail, "code": code, "outcome": "not_applied"});
+    if let Some(url) = client_url {
+        body["client_url"] = url.into();
+    }
     let body = body.to_string();
     let member = match member.load(Relaxed) {
         0 => String::new(),
@@ -129,21 +132,22 @@ pub(super) async fn reject_plain(mut stream: TcpStream, remote: SocketAddr, memb
             "a token or password was sent in plaintext and may have been intercepted: replace it"
         );
     }
-    if let Some(url) = tls.client_url() {
-        let detail = format!("this is the TLS peer port; clients are served at {url}");
-        return send_and_linger(&mut stream, &document(400, "Bad Request", "tls_required", &detail, "", member)).await;
-    }
     // Echo the host only if it needs no escaping.
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b".:-_[]".contains(byte);
     let host = header_of(head, "host").filter(|host| !host.is_empty() && host.iter().all(is_plain));
-    let url = match (host, stream.local_addr()) {
-        (Some(host), Ok(_)) => format!("https://{}", String::from_utf8_lossy(&host)),
-        (None, Ok(address)) => format!("https://{address}"),
+    let url = match (tls.client_url(), host, stream.local_addr()) {
+        (Some(url), ..) => url.to_owned(),
+        (None, Some(host), Ok(_)) => format!("https://{}", String::from_utf8_lossy(&host)),
+        (None, None, Ok(address)) => format!("https://{address}"),
         // A Unix socket has no IP address.
-        (_, Err(_)) => "unixs://".to_owned(),
+        (None, _, Err(_)) => "unixs://".to_owned(),
     };
-    let detail = format!("this port requires TLS: use {url}, with --cacert for a private CA");
-    send_and_linger(&mut stream, &document(400, "Bad Request", "tls_required", &detail, "", member)).await;
+    let detail = match tls.client_url() {
+        Some(_) => format!("this is the TLS peer port; clients are served at {url}"),
+        None => format!("this port requires TLS: use {url}, with --cacert for a private CA"),
+    };
+    let response = document(400, "Bad Request", "tls_required", &detail, "", member, Some(&url));
+    send_and_linger(&mut stream, &response).await;
 }
 
 /// Returns a header of a possibly incomplete request.

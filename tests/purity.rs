@@ -65,7 +65,7 @@ const WALL_CLOCKS: &[&str] = &[
 
 /// Files that are allowed to read the wall clock, with the purpose.
 const WALL_CLOCK_USERS: &[(&str, &str)] = &[
-    ("cli/backup/online/moment.rs", "`--at 10m` names a time of day"),
+    ("cli/changes/moment.rs", "`--at 10m` names a time of day"),
     ("server/telemetry/files.rs", "log file names and rotation"),
     (
         "../clients/rust/src/session.rs",

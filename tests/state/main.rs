@@ -9,6 +9,7 @@ mod costs;
 mod counts;
 mod etcd_format;
 mod formats;
+mod gaps;
 mod installation;
 mod lists;
 mod many_keys;

@@ -25,6 +25,7 @@ use super::log::needs::Need;
 use super::log::outcome::{CommandError, CommandResult, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, Success};
 use super::log::{ProposalId, facts};
 use super::mvcc::counts::{Counts, Life};
+use super::mvcc::gaps::Gaps;
 use super::mvcc::key::{descending, push_escaped, row_key};
 use super::mvcc::keyspace::{Changed, Current, Decompressed, Keyspace, Pending};
 use super::mvcc::row::{Origin, RowEvent, Version};
@@ -54,6 +55,7 @@ pub(crate) struct Batch<'a> {
     gathered: Gathered,
     changed: Changed,
     decompressed: Decompressed,
+    gaps: Gaps,
     /// Number of key changes by the current command. If not 0, the revision is incremented after the command.
     position: u32,
     /// Term of the current entry.
@@ -77,6 +79,7 @@ impl<'a> Batch<'a> {
             gathered: Gathered::default(),
             changed: Changed::new(),
             decompressed: Decompressed::default(),
+            gaps: Gaps::default(),
             position: 0,
             term: 0,
             user: 0,
@@ -303,6 +306,7 @@ impl<'a> Batch<'a> {
             at: u64::MAX,
             changed: &self.changed,
             decompressed: &self.decompressed,
+            gaps: &self.gaps,
             pulse: self.pulse,
             max_bytes: u64::MAX,
         }

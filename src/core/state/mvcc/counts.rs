@@ -13,6 +13,7 @@ use parking_lot::RwLock;
 use prost::Message;
 
 use super::blocks::{Block, BlockPosition, Blocks, Inner, KeyCountDelta, MAX_KEYS, SPLIT_KEYS, ScanSkip};
+use super::gaps::Gaps;
 use super::key::{IndexSpan, unescape};
 use super::kv::{self, AsOf, SkipsEmptyBlocks};
 use super::rows;
@@ -119,7 +120,14 @@ impl Counts {
     // ---- queries
 
     /// Counts the live keys of a range at revision `at`. A scan stops once the count exceeds `max`.
-    pub(in crate::state) fn count_within(&self, store: &dyn KvStore, span: &KeySpan, at: u64, max: u64) -> Result<u64, StateError> {
+    pub(in crate::state) fn count_within(
+        &self,
+        store: &dyn KvStore,
+        gaps: &Gaps,
+        span: &KeySpan,
+        at: u64,
+        max: u64,
+    ) -> Result<u64, StateError> {
         let (inner, newest) = {
             let sums = self.0.read();
             (sums.blocks.inside(span), sums.revision)
@@ -129,7 +137,14 @@ impl Counts {
             at,
             counts: Some(self),
         };
-        let walk = |span: &KeySpan, max| kv::count_within(index, IndexSpan::new(span, None, false), max);
+        let walk = |span: &KeySpan, max| {
+            let mut keys = 0;
+            gaps.walk(index, span, false, &mut |_, _| {
+                keys += 1;
+                kv::break_if(keys > max)
+            })?;
+            Ok(keys)
+        };
         let Some(Inner { span: inner, keys }) = inner else {
             return walk(span, max);
         };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::counts::Counts;
-use super::key::IndexSpan;
+use super::gaps::Gaps;
 use super::kv::{self, AsOf, Hit};
 use super::row::{Version, is_compressed, key_value, missing_row, share};
 use crate::kv_store::{KvStore, StoreError};
@@ -58,6 +58,8 @@ pub(in crate::state) struct Keyspace<'a> {
     /// Pending changes by key.
     pub(in crate::state) changed: &'a Changed,
     pub(in crate::state) decompressed: &'a Decompressed,
+    /// Describes the store, without pending changes.
+    pub(in crate::state) gaps: &'a Gaps,
     /// Reports progress during a long scan.
     pub(in crate::state) pulse: &'a dyn Fn(),
     /// The memory for selected keys. Apply has no limit, because its results must not depend on the member.
@@ -151,7 +153,9 @@ impl<'a> Keyspace<'a> {
         (self.pulse)();
         let replaced = self.changed_in(span).filter(|(_, pending)| pending.is_live_in_store).count() as u64;
         let pending = self.changed_in(span).filter(|(_, pending)| !pending.version.is_tombstone).count() as u64;
-        let in_store = self.counts.count_within(self.store, span, self.at, max.saturating_add(replaced))?;
+        let in_store = self
+            .counts
+            .count_within(self.store, self.gaps, span, self.at, max.saturating_add(replaced))?;
         Ok(in_store - replaced + pending)
     }
 
@@ -165,13 +169,7 @@ impl<'a> Keyspace<'a> {
             at: self.at,
             counts: Some(self.counts),
         };
-        let hits = kv::list_watched(
-            index,
-            IndexSpan::new(span, None, is_descending),
-            is_descending,
-            from_store,
-            self.pulse,
-        )?;
+        let hits = kv::collect(|visit| self.gaps.walk(index, span, is_descending, visit), from_store, self.pulse)?;
         self.check_memory(hits.len() as u64 * CHOSEN_KEY_BYTES)?;
         let untouched = hits.into_iter().filter(|hit| !self.changed.contains_key(&hit.key[..]));
         let mut keys: Vec<(Bytes, Current)> = untouched

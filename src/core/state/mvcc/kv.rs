@@ -75,16 +75,27 @@ pub(in crate::state) struct AsOf<'a> {
 }
 
 /// Callback for an escaped key and its version.
-type Visit<'a> = dyn FnMut(&[u8], Version) -> ControlFlow<()> + 'a;
+pub(super) type Visit<'a> = dyn FnMut(&[u8], Version) -> ControlFlow<()> + 'a;
 
 /// Calls `visit` for each live key in order until it breaks. `visit` may run under an engine lock, so it must be fast and must not call the
 /// store.
-pub(in crate::state) fn walk(index: AsOf<'_>, mut span: IndexSpan, is_descending: bool, visit: &mut Visit<'_>) -> Result<(), StateError> {
+pub(in crate::state) fn walk(index: AsOf<'_>, span: IndexSpan, is_descending: bool, visit: &mut Visit<'_>) -> Result<(), StateError> {
+    scan(index, span, is_descending, index.counts.is_none(), visit)
+}
+
+/// Like [`walk`]. With `wants_dead`, also visits the deleted keys that it does not skip.
+pub(super) fn scan(
+    index: AsOf<'_>,
+    mut span: IndexSpan,
+    is_descending: bool,
+    wants_dead: bool,
+    visit: &mut Visit<'_>,
+) -> Result<(), StateError> {
     let AsOf { store, at, counts } = index;
     let mut walk = Walk {
         at,
         is_descending,
-        wants_dead: counts.is_none(),
+        wants_dead,
         is_decided: true,
         ..Walk::default()
     };
@@ -177,7 +188,7 @@ struct Walk {
     at: u64,
     is_descending: bool,
     wants_dead: bool,
-    /// Records since the last key that was visited.
+    /// Records since the last live key.
     dead_records: usize,
     /// The current escaped key.
     user: Vec<u8>,
@@ -242,10 +253,11 @@ impl Walk {
 
     fn deliver_candidate(&mut self, visit: &mut Visit<'_>) -> ControlFlow<()> {
         match self.candidate.take() {
-            Some(version) if !version.is_tombstone || self.wants_dead => {
+            Some(version) if !version.is_tombstone => {
                 self.dead_records = 0;
                 visit(&self.user, version)
             }
+            Some(version) if self.wants_dead => visit(&self.user, version),
             Some(_) | None => ControlFlow::Continue(()),
         }
     }
@@ -253,14 +265,12 @@ impl Walk {
 
 /// The first `limit` live keys of the span, in order.
 pub(in crate::state) fn list(index: AsOf<'_>, span: IndexSpan, is_descending: bool, limit: usize) -> Result<Vec<Hit>, StateError> {
-    list_watched(index, span, is_descending, limit, &|| {})
+    collect(|visit| walk(index, span, is_descending, visit), limit, &|| {})
 }
 
-/// Like [`list`], but calls `pulse` for each key.
-pub(in crate::state) fn list_watched(
-    index: AsOf<'_>,
-    span: IndexSpan,
-    is_descending: bool,
+/// Returns the first `limit` keys of a walk, and calls `pulse` for each.
+pub(super) fn collect(
+    walk: impl FnOnce(&mut Visit<'_>) -> Result<(), StateError>,
     limit: usize,
     pulse: &dyn Fn(),
 ) -> Result<Vec<Hit>, StateError> {
@@ -269,7 +279,7 @@ pub(in crate::state) fn list_watched(
     if limit == 0 {
         return Ok(hits);
     }
-    walk(index, span, is_descending, &mut |user, version| {
+    walk(&mut |user, version| {
         pulse();
         match unescape(user) {
             Some(key) => hits.push(Hit { key, version }),
@@ -278,16 +288,6 @@ pub(in crate::state) fn list_watched(
         break_if(is_corrupted || hits.len() >= limit)
     })?;
     if is_corrupted { Err(corrupt_index()) } else { Ok(hits) }
-}
-
-/// Counts live keys with a scan that stops once the count exceeds `max`.
-pub(in crate::state) fn count_within(index: AsOf<'_>, span: IndexSpan, max: u64) -> Result<u64, StateError> {
-    let mut keys = 0;
-    walk(index, span, false, &mut |_, _| {
-        keys += 1;
-        break_if(keys > max)
-    })?;
-    Ok(keys)
 }
 
 /// Ends a scan if `is_done` is set.

@@ -4,6 +4,7 @@ use super::reader::StateReader;
 use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy, Txn};
 use crate::state::log::outcome::{CommandError, KeyValue, Success, TxnResult};
+use crate::state::mvcc::gaps::Gaps;
 use crate::state::mvcc::keyspace::{Changed, Decompressed, Keyspace};
 use crate::state::mvcc::kv::Hit;
 use crate::state::mvcc::row::{key_value, share};
@@ -83,14 +84,19 @@ impl StateReader {
     /// Returns whether a range has at most `max` keys now. The cost does not depend on the size of the range.
     pub fn has_at_most(&self, span: &KeySpan, max: u64) -> Result<bool, ReadError> {
         let pin = self.pin(None)?;
-        let count = self.shared.counts.count_within(&*self.shared.store, span, pin.revision, max);
+        let count = self
+            .shared
+            .counts
+            .count_within(&*self.shared.store, &Gaps::default(), span, pin.revision, max);
         pin.check()?;
         Ok(count? <= max)
     }
 
     /// Counts the live keys of a range.
     pub(in crate::state) fn count(&self, span: &KeySpan, at: u64) -> Result<u64, StateError> {
-        self.shared.counts.count_within(&*self.shared.store, span, at, u64::MAX)
+        self.shared
+            .counts
+            .count_within(&*self.shared.store, &Gaps::default(), span, at, u64::MAX)
     }
 
     /// Executes a read-only transaction. Returns the revision of the read and the result.
@@ -139,13 +145,14 @@ impl StateReader {
         Ok(kvs)
     }
 
-    pub(super) fn keys_at<'a>(&'a self, at: u64, (changed, decompressed): &'a (Changed, Decompressed)) -> Keyspace<'a> {
+    pub(super) fn keys_at<'a>(&'a self, at: u64, (changed, decompressed, gaps): &'a (Changed, Decompressed, Gaps)) -> Keyspace<'a> {
         Keyspace {
             store: &*self.shared.store,
             counts: &self.shared.counts,
             at,
             changed,
             decompressed,
+            gaps,
             pulse: &|| {},
             max_bytes: self.max_selected_bytes,
         }

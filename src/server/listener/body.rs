@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hyper::body::{Frame, Incoming, SizeHint};
 
 use super::activity::Activity;
-use super::budget::Charge;
+use super::budget::{self, Charge};
 use super::stream;
 use super::timeouts::{NO_TIMEOUT, StallTimer};
 
@@ -114,6 +114,23 @@ const HTTP2_CHUNK: usize = 16 * 1024;
 /// Maximum chunk of a response with a charge that is passed to HTTP/1. The chunks show that the client reads.
 const HTTP1_CHUNK: usize = 128 * 1024;
 
+/// Sets the conditions under which the current response is aborted.
+pub(super) fn limit_response(activity: &Arc<Activity>, write_timeout: Duration, charge: Option<&Charge>) {
+    let eviction = charge.map(Charge::eviction);
+    if activity.http2.is_set() {
+        return stream::report_headers(stream::Limits {
+            write_timeout,
+            activity: activity.clone(),
+            eviction,
+        });
+    }
+    activity.is_evictable.set(eviction.is_some());
+    if eviction.is_some() {
+        *activity.eviction.lock() = eviction;
+    }
+    activity.set_write_timeout(write_timeout);
+}
+
 type Polled<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
 
 pin_project_lite::pin_project! {
@@ -125,6 +142,8 @@ pin_project_lite::pin_project! {
         // Unsent part of the last chunk of `inner`.
         rest: Bytes,
         charge: Option<Charge>,
+        // The write timeout, if `inner` can attach a charge.
+        late_timeout: Option<Duration>,
         // `inner` has returned its trailers or its end, which wait until its data is sent.
         is_ending: bool,
         trailers: Option<Frame<Bytes>>,
@@ -132,12 +151,13 @@ pin_project_lite::pin_project! {
 }
 
 impl<B> ResponseBody<B> {
-    pub(super) fn new(inner: B, in_flight: InFlight, charge: Option<Charge>) -> ResponseBody<B> {
+    pub(super) fn new(inner: B, in_flight: InFlight, charge: Option<Charge>, late_timeout: Option<Duration>) -> ResponseBody<B> {
         ResponseBody {
             inner,
             in_flight,
             rest: Bytes::new(),
             charge,
+            late_timeout,
             is_ending: false,
             trailers: None,
         }
@@ -158,6 +178,18 @@ impl<B: HttpBody<Data = Bytes>> ResponseBody<B> {
                 *this.rest = data.split_off(data.len().min(HTTP2_CHUNK));
             }
             stream::report_poll(polled.is_ready());
+        }
+        polled
+    }
+
+    /// Polls a body with a [handler](super::HandlerInBody), and takes the charge of that handler.
+    fn poll_with_handler(mut self: Pin<&mut Self>, cx: &mut Context<'_>, is_http2: bool, timeout: Duration) -> Polled<B::Error> {
+        let mut charge = None;
+        let polled = budget::with_attached(&mut charge, || self.as_mut().poll_uncharged(cx, is_http2));
+        if let Some(charge) = charge {
+            charge.note_poll(polled.is_ready());
+            limit_response(&self.in_flight.0, timeout, Some(&charge));
+            *self.project().charge = Some(charge);
         }
         polled
     }
@@ -228,9 +260,10 @@ impl<B: HttpBody<Data = Bytes>> HttpBody for ResponseBody<B> {
             ready!(charge.poll_sent(cx));
             *self.as_mut().project().charge = None;
         }
-        let polled = match self.charge.clone() {
-            Some(charge) => self.as_mut().poll_charged(cx, is_http2, &charge),
-            None => self.as_mut().poll_uncharged(cx, is_http2),
+        let polled = match (self.charge.clone(), self.late_timeout) {
+            (Some(charge), _) => self.as_mut().poll_charged(cx, is_http2, &charge),
+            (None, Some(timeout)) => self.as_mut().poll_with_handler(cx, is_http2, timeout),
+            (None, None) => self.as_mut().poll_uncharged(cx, is_http2),
         };
         if is_http2 {
             return polled;

@@ -26,20 +26,24 @@ use tokio_util::either::Either;
 use tower::util::Oneshot;
 
 use super::activity::Activity;
-use super::body::{InFlight, RequestBody, ResponseBody};
+use super::body::{InFlight, RequestBody, ResponseBody, limit_response};
 use super::budget::{self, Charge};
 use super::driver::drive;
 use super::io::Watched;
 use super::shared::ListenerShared;
 use super::timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT};
 use super::tls::{Accepted, Acceptor, Socket, TLS_HANDSHAKE};
-use super::{Remote, ServeStats, hold, problem, stream};
+use super::{Remote, ServeStats, hold, problem};
 
 /// Response extension for long-lived, low-priority responses such as watches. At most `background_turns` such connections run
 /// concurrently, so that 10,000 watches woken by one change do not delay other requests. Ignored for HTTP/2, where requests share the
 /// connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Background;
+
+/// Response extension for a body that runs the handler after the headers are sent. The response gets the [`Charge`] of that handler.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct HandlerInBody;
 
 /// Response extension that overrides [`write_timeout`](super::ServeLimits::write_timeout). `None` disables the timeout. Use it only for bodies that are produced
 /// on demand, so that a stalled client costs only the socket buffers.
@@ -306,25 +310,15 @@ where
             }
             charge.note_poll(true);
         }
-        let eviction = charge.as_ref().map(Charge::eviction);
         let timeout = match response.extensions().get() {
             Some(WriteTimeout(timeout)) => timeout.unwrap_or(NO_TIMEOUT),
             None => *this.write_timeout,
         };
-        if this.activity.http2.is_set() {
-            stream::report_headers(stream::Limits {
-                write_timeout: timeout,
-                activity: this.activity.clone(),
-                eviction,
-            });
-        } else {
-            this.activity.is_evictable.set(eviction.is_some());
-            if eviction.is_some() {
-                *this.activity.eviction.lock() = eviction;
-            }
+        limit_response(this.activity, timeout, charge.as_ref());
+        let late_timeout = response.extensions().get::<HandlerInBody>().map(|_| timeout);
+        if !this.activity.http2.is_set() {
             this.activity.answered.set(true);
             this.activity.needs_client.set(false);
-            this.activity.set_write_timeout(timeout);
             this.activity.background.set(response.extensions().get::<Background>().is_some());
             let has_end = !*this.may_be_open_ended || response.body().size_hint().exact().is_some();
             this.activity.open_ended.set(!has_end);
@@ -333,7 +327,7 @@ where
         let Some(in_flight) = this.in_flight.take() else {
             return Poll::Pending;
         };
-        Poll::Ready(Ok(response.map(|body| ResponseBody::new(body, in_flight, charge))))
+        Poll::Ready(Ok(response.map(|body| ResponseBody::new(body, in_flight, charge, late_timeout))))
     }
 }
 

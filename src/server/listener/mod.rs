@@ -60,7 +60,7 @@ use std::time::Duration;
 
 pub(crate) use body::is_body_timeout;
 pub(crate) use budget::{Admission, Charge, ResponseBudget, charge_compression};
-pub(crate) use connection::{Background, HttpService, OverTls, WriteTimeout};
+pub(crate) use connection::{Background, HandlerInBody, HttpService, OverTls, WriteTimeout};
 use connection::{ConnectionPermit, Protocol, run_connection};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;

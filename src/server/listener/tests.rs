@@ -347,6 +347,27 @@ async fn finished_charge_does_not_count_the_rest_of_its_response() {
 }
 
 #[tokio::test]
+async fn charge_of_a_handler_in_the_body_counts_and_evicts_its_response() {
+    let budget = ResponseBudget::new(1 << 20, Arc::new(u64::MAX.into()));
+    let of_handler = budget.clone();
+    let respond = move || async move {
+        let handler = futures_util::stream::once(async move {
+            of_handler.charge().attach();
+            Ok(Bytes::from("open"))
+        });
+        let body = Body::from_stream(futures_util::StreamExt::chain(handler, chunked(1, 64 << 20).into_data_stream()));
+        (axum::Extension(HandlerInBody), axum::Extension(WriteTimeout(None)), body)
+    };
+    let server = Server::start(Router::new().route("/", get(respond)), ServeLimits::default()).await;
+    // An overdrawn budget needs the memory of each stuck response.
+    let other = budget.charge();
+    other.resize(1 << 30);
+    let _http1 = server.send(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    let _http2 = server.send(&http2_get_root()).await;
+    wait_while("a response is not evicted", || server.stats.view().write_timeouts < 2).await;
+}
+
+#[tokio::test]
 async fn response_can_override_the_write_timeout() {
     let patient = |timeout| move || async move { (axum::Extension(WriteTimeout(timeout)), chunked(64, 256 << 10)) };
     let router = router()

@@ -25,6 +25,7 @@ use crate::api::http::params::Params;
 use crate::api::http::route::Route;
 use crate::api::http::{ops, probes, watch};
 use crate::config::Config;
+use crate::listener::HandlerInBody;
 
 /// Interval of the comments in a waiting event stream.
 const COMMENT_EVERY: Duration = Duration::from_secs(5);
@@ -182,7 +183,9 @@ pub(super) fn early_event_stream(response: BoxFuture<'static, Response>) -> Resp
         }
     });
     let chunks = stream::iter([comment()]).chain(later).flat_map(Body::into_data_stream);
-    watch::respond_before_start(Body::from_stream(chunks))
+    let mut response = watch::respond_before_start(Body::from_stream(chunks));
+    response.extensions_mut().insert(HandlerInBody);
+    response
 }
 
 async fn events_of(response: Response) -> Body {

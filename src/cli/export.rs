@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use indicatif::ProgressBar;
-use metcd_client::{ListOptions, Range};
+use metcd_client::Range;
 use metcd_server::config::expand_home;
 use serde_json::json;
 
-use super::changes::compare::State;
+use super::changes::compare::{State, list_at};
 use super::client::Session;
 use super::client::args::{PrefixFlag, warn_of_unmatched_wildcard};
 use super::io::atomic_file::AtomicFile;
@@ -99,12 +99,8 @@ async fn write_all(
     let page = session.client.count(&range, args.revision).await?;
     warn_of_unmatched_wildcard(&range, page.count);
     let revision = args.revision.unwrap_or(page.revision);
-    let options = ListOptions {
-        revision: Some(revision),
-        ..ListOptions::default()
-    };
     let bar = progress("export", Unit::Keys, page.count);
-    let mut scan = session.client.scan(&range, &options).await?;
+    let mut scan = session.client.scan(&range, &list_at(Some(revision))).await?;
     let mut count = 0;
     while let Some(kv) = scan.next().await? {
         writeln!(out, "{}", json_text(&kv)?).map_err(&unwritable)?;

@@ -68,12 +68,7 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
     directory::check_prefix(prefix)?;
     warn_of_wildcard(prefix);
     confirm_prefix(prefix, args.yes || is_dry, "lets the sync delete each key of the cluster")?;
-    let path = &args.input.file;
-    let mut source = if path.is_dir() {
-        directory::read(path, prefix)?
-    } else {
-        args.input.read_settings(prefix)?
-    };
+    let mut source = args.input.read_settings(prefix)?;
     source.sort_unstable_by(|one, other| one.key.cmp(&other.key));
     if let Some(KeyValue { key, .. }) = source.iter().find(|kv| kv.key.len() > MAX_KEY_BYTES) {
         return Err(CliError::Failed(format!(
@@ -82,14 +77,12 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
         )));
     }
     if source.is_empty() && !args.yes && !is_dry {
-        let name = path.display();
+        let name = args.input.file.display();
         return Err(CliError::Usage(format!(
             "{name} has no keys, so the prefix would become empty: check the source, or confirm with --yes"
         )));
     }
-    let mut session = session.clone();
-    // A stale read would skip a changed key.
-    session.client = session.client.with_serializable_reads(false);
+    let session = session.linearizable();
     let mut sync = Sync {
         session: &session,
         args,
@@ -156,11 +149,7 @@ impl Sync<'_> {
             let writes = Vec::from_iter(differences.into_iter().map(|difference| difference.write()));
             match guard.apply(self.session, bytes(&self.args.prefix), revision, &writes).await? {
                 Attempt::Applied { revision } => {
-                    writes.iter().for_each(|write| self.report.count(write.origin));
-                    self.report.revision = Some(revision);
-                    self.report
-                        .revert
-                        .get_or_insert(format!("metcd revert {revision}{}", self.session.flags));
+                    self.report.add_transaction(self.session, revision, &writes);
                     return Ok(Vec::new());
                 }
                 Attempt::Conflict => tokio::time::sleep(Duration::from_millis(rand::random_range(0..20 * attempt))).await,

@@ -160,6 +160,34 @@ fn a_prefix_above_the_limit_of_comparisons_is_synced_in_one_revision() {
 }
 
 #[test]
+fn a_nested_guard_covers_leases_and_leaves_the_limit_to_the_writes_of_a_restricted_user() {
+    let (server, all) = (Server::start_with(&["--set=limits.max_txn_ops=128"]), numbered(300, "1"));
+    sync(&server, &all, &["--batches"]).reports(0, &[]);
+    let start = revision(&server);
+    let attaching = interfering(&server, "put app/k100 1 --ttl=1h");
+    sync(&server, &(all.clone() + " k100=2 z=1"), &[&attaching]).reports(1, &["(app/k100)"]);
+    assert_eq!((settings(&server), revision(&server)), (all.clone() + " z=1", start + 2));
+
+    prepare(
+        &server,
+        &[
+            "role add app",
+            "role grant app readwrite --prefix app/",
+            "user add deploy --role app",
+        ],
+    );
+    let deploy = line(&server, "token new deploy").text();
+    prepare(&server, &["auth enable"]);
+    let mut command = server.command();
+    command.env("METCD_TOKEN", deploy.trim());
+    command.args(["sync", "-", "--format=env", "--prefix=app/"]);
+    let source = all.replace("k100=1", "z=1").replacen("=1", "=2", 126).replace(' ', "\n");
+    let done = run(&mut command, source.as_bytes());
+    done.reports(0, &[]);
+    assert_contains(&done.text(), &["126 overwritten", &format!("metcd revert {}", start + 3)]);
+}
+
+#[test]
 fn a_key_that_loses_its_lease_is_compared_again() {
     let server = Server::start();
     prepare(&server, &["put app/b held --ttl=1h"]);
@@ -200,7 +228,8 @@ fn after_a_compaction_the_log_bounds_its_requests_and_the_diff_advises_a_retaine
     let shown = line(&server, "log --prefix=app/ --limit=3").text();
     assert_contains(&shown, &["app/x\tlater\n", "app/x\t1\n", "app/y\t2\n", "app/k101\told\n"]);
     line(&server, "diff --prefix app/ 1h").reports(1, &["such as 105"]);
-    prepare(&server, &["diff --prefix app/ 105"]);
+    line(&server, "restore --prefix app/ --at 1h").reports(1, &["such as 105"]);
+    prepare(&server, &["diff --prefix app/ 105", "restore --prefix app/ --revision 105"]);
 }
 
 #[test]
@@ -273,6 +302,7 @@ fn a_config_map_is_read_and_a_bad_source_writes_nothing() {
     }
     server.fails_with(2, &["sync", name(&dir), "--prefix=app"], "--prefix app/");
     server.fails_with(2, &["sync", name(&dir), "--prefix="], "--yes");
+    server.fails_with(2, &[&args[..], &["--format=env"]].concat(), "exact bytes");
     sync(&server, "", &[]).reports(2, &["--yes"]);
     sync(&server, "a=2 nonsense", &[]).reports(1, &["line 2", "nothing was written"]);
     sync(&server, &format!("{}=1", "n".repeat(4093)), &[]).reports(1, &["4096 bytes"]);
@@ -369,6 +399,18 @@ fn a_revert_writes_nothing_after_a_later_change_or_a_compaction() {
         line(&server, &format!("revert {target}")).reports(1, &[why]);
     }
     assert_eq!(settings(&server), "a=8");
+}
+
+#[test]
+fn a_revert_restores_the_state_before_several_changes_of_a_key() {
+    let server = Server::start();
+    prepare(&server, &["put app/a 1", "put app/b 1"]);
+    let put = |key| json!({"txn": {"then": [{"put": {"key": key, "value": "2"}}]}});
+    let delete = |key| json!({"txn": {"then": [{"delete": {"key": key}}]}});
+    let (a, b, c) = ("app/a", "app/b", "app/c");
+    let then = [delete(a), put(a), put(b), put(b), delete(b), put(c), put(c)];
+    prepare(&server, &[&format!("txn {}", json!({"then": then})), "revert 4"]);
+    assert_eq!(settings(&server), "a=1 b=1");
 }
 
 #[test]

@@ -98,7 +98,11 @@ impl<T> Write<T> {
 
 /// Returns the comparison of a key's `mod_revision`, which is 0 if the key does not exist.
 pub(in crate::cli) fn has_revision(key: &[u8], revision: u64) -> Value {
-    let mut comparison = json!({"target": "mod_revision", "op": "=", "value": revision});
+    comparison(key, "mod_revision", "=", revision)
+}
+
+pub(super) fn comparison(key: &[u8], target: &str, op: &str, value: u64) -> Value {
+    let mut comparison = json!({"target": target, "op": op, "value": value});
     metcd_client::v1::set_bytes(&mut comparison, "key", key);
     comparison
 }

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use metcd_client::{ClientError, GetOptions, KeyValue, ListOptions, Op, OpResponse, Range, Scan, Txn};
 
 use super::batch::{Change, Write};
-use super::guard::key_after;
+use super::guard::keys_between;
 use super::show::Effect;
 use crate::cli::client::Session;
 use crate::cli::export::{Unit, progress};
@@ -41,6 +41,20 @@ impl Difference {
     }
 }
 
+pub(in crate::cli) fn get_at(revision: Option<u64>) -> GetOptions {
+    GetOptions {
+        revision,
+        min_revision: None,
+    }
+}
+
+pub(in crate::cli) fn list_at(revision: Option<u64>) -> ListOptions {
+    ListOptions {
+        revision,
+        ..ListOptions::default()
+    }
+}
+
 /// The keys of a prefix, in byte order.
 pub(in crate::cli) enum State<'a> {
     Cluster(Box<Scan>),
@@ -50,11 +64,7 @@ pub(in crate::cli) enum State<'a> {
 impl State<'_> {
     /// Opens the state at a revision, by default the current one. Also returns that revision.
     pub(in crate::cli) async fn at(session: &Session, prefix: &[u8], revision: Option<u64>) -> Result<(Self, u64), ClientError> {
-        let options = ListOptions {
-            revision,
-            ..ListOptions::default()
-        };
-        let scan = session.client.scan(&Range::prefix(prefix), &options).await?;
+        let scan = session.client.scan(&Range::prefix(prefix), &list_at(revision)).await?;
         let revision = revision
             .or(scan.revision())
             .ok_or_else(|| ClientError::Protocol("a list has no revision".to_owned()))?;
@@ -69,6 +79,15 @@ impl State<'_> {
     }
 }
 
+/// Takes the versions of the lowest key from the heads of two sorted states.
+pub(in crate::cli) fn take_first<T>(one: &mut Option<T>, other: &mut Option<T>, key: fn(&T) -> &[u8]) -> (Option<T>, Option<T>) {
+    match one.as_ref().zip(other.as_ref()).map(|(one, other)| key(one).cmp(key(other))) {
+        Some(Ordering::Less) => (one.take(), None),
+        Some(Ordering::Greater) => (None, other.take()),
+        Some(Ordering::Equal) | None => (one.take(), other.take()),
+    }
+}
+
 /// Returns the differences that `select` accepts. `select` gets each key of both states, also with equal values.
 pub(in crate::cli) async fn compare(
     mut from: State<'_>,
@@ -78,11 +97,7 @@ pub(in crate::cli) async fn compare(
     let (mut next_old, mut next_new) = (from.next().await?, to.next().await?);
     let (bar, mut selected) = (progress("compare", Unit::Keys, 0), Vec::new());
     while next_old.is_some() || next_new.is_some() {
-        let order = next_old.as_ref().zip(next_new.as_ref()).map(|(old, new)| old.key.cmp(&new.key));
-        let (old, new) = (
-            next_old.take_if(|_| order.is_none_or(Ordering::is_le)),
-            next_new.take_if(|_| order.is_none_or(Ordering::is_ge)),
-        );
+        let (old, new) = take_first(&mut next_old, &mut next_new, |kv| &kv.key);
         if old.is_some() {
             next_old = from.next().await?;
         }
@@ -116,36 +131,16 @@ pub(in crate::cli) async fn read_keys(
     mut keys: &[&[u8]],
     revision: Option<u64>,
 ) -> Result<Vec<Option<KeyValue>>, ClientError> {
-    // A stale read would skip a changed key.
-    let client = session.client.clone().without_idempotency_keys().with_serializable_reads(false);
+    let client = session.linearizable().client.without_idempotency_keys();
     let (mut found, mut size) = (Vec::new(), keys.len());
     let get = |key: &&[u8]| match revision {
         None => Op::get(key),
-        Some(_) => Op::list(
-            Range::Between {
-                start: Some(key.to_vec()),
-                end: key_after(key),
-            },
-            &ListOptions {
-                revision,
-                ..ListOptions::default()
-            },
-        ),
+        Some(_) => Op::list(keys_between(key, key), &list_at(revision)),
     };
     while let Some(first) = keys.first() {
         let (part, rest) = keys.split_at(size.min(keys.len()));
         if part.len() == 1 {
-            found.push(
-                client
-                    .get_with(
-                        first,
-                        &GetOptions {
-                            revision,
-                            min_revision: None,
-                        },
-                    )
-                    .await?,
-            );
+            found.push(client.get_with(first, &get_at(revision)).await?);
         } else {
             match client.transact(&part.iter().map(get).fold(Txn::new(), Txn::then)).await {
                 Ok(done) => found.extend(done.responses.into_iter().map(|response| {

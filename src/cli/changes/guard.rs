@@ -4,12 +4,12 @@
 //! of a prefix therefore also compares each key that must remain.
 
 use metcd_client::v1::set_bytes;
-use metcd_client::{ClientError, KeyValue, Outcome};
+use metcd_client::{ClientError, KeyValue, Outcome, Range};
 use metcd_core::state::command::KeySpan;
 use metcd_server::api::MAX_KEY_BYTES;
 use serde_json::{Value, json};
 
-use super::batch::{Write, is_too_large};
+use super::batch::{Write, comparison, is_too_large};
 use super::show::Effect;
 use super::space::Shortfall;
 use crate::cli::CliError;
@@ -30,16 +30,25 @@ pub(in crate::cli) enum Attempt {
     TooLarge(ClientError),
 }
 
-/// Sends one transaction, which starts with the nested guard if there is one. Its idempotency key makes a retry return the first result.
-pub(in crate::cli) async fn apply(
-    session: &Session,
-    guard: &[Value],
-    nested: Option<Value>,
-    writes: &[Write<Effect>],
-) -> Result<Attempt, CliError> {
-    let mut txn = json!({"compare": guard});
-    txn["then"] = nested.into_iter().chain(writes.iter().filter_map(Write::operation)).collect();
-    let error = match session.client.txn(&txn).await {
+/// Applies the writes if all comparisons are true.
+pub(in crate::cli) async fn apply(session: &Session, guard: &[Value], writes: &[Write<Effect>]) -> Result<Attempt, CliError> {
+    let mut txn = txn_of(writes.iter().filter_map(Write::operation));
+    txn["compare"] = guard.into();
+    send(session, &txn).await
+}
+
+/// Moves the operations into a transaction. `json!` would copy them.
+fn txn_of(operations: impl IntoIterator<Item = Value>) -> Value {
+    Value::from_iter([("then", Value::from_iter(operations))])
+}
+
+fn operation_of(txn: Value) -> Value {
+    Value::from_iter([("txn", txn)])
+}
+
+/// The idempotency key of the transaction makes a retry return the first result.
+async fn send(session: &Session, txn: &Value) -> Result<Attempt, CliError> {
+    let error = match session.client.txn(txn).await {
         Ok(response) => match (response["succeeded"].as_bool(), response["revision"].as_u64()) {
             (Some(true), Some(revision)) => return Ok(Attempt::Applied { revision }),
             (Some(false), _) => return Ok(Attempt::Conflict),
@@ -61,11 +70,7 @@ fn nest(comparisons: &[Value], readable_key: &[u8]) -> Value {
     let mut get = json!({"revision": i64::MAX});
     set_bytes(&mut get, "key", readable_key);
     let leaf = |part| json!({"txn": {"compare": part, "else": [{"get": get}]}});
-    let branch = |part: &mut [Value]| {
-        let mut operation = json!({});
-        operation["txn"]["then"] = part.iter_mut().map(Value::take).collect();
-        operation
-    };
+    let branch = |part: &mut [Value]| operation_of(txn_of(part.iter_mut().map(Value::take)));
     let mut level = Vec::from_iter(comparisons.chunks(LEAF_COMPARISONS).map(leaf));
     while level.len() > 1 {
         level = level.chunks_mut(BRANCHES).map(branch).collect();
@@ -100,25 +105,22 @@ impl PrefixGuard {
         revision: u64,
         writes: &[Write<Effect>],
     ) -> Result<Attempt, CliError> {
-        let is_positive = |target, key: &[u8]| {
-            let mut comparison = json!({"target": target, "op": ">", "value": 0});
-            set_bytes(&mut comparison, "key", key);
-            comparison
-        };
         let mut guard = self.no_put_after(prefix, revision);
         // Deletions of missing keys would succeed with the revision of another client.
         guard.extend(writes.first().and_then(Write::comparison));
-        guard.extend(self.leased.iter().map(|key| is_positive("lease", key)));
-        guard.extend(self.unchanged.iter().map(|key| is_positive("version", key)));
+        guard.extend(self.leased.iter().map(|key| comparison(key, "lease", ">", 0)));
+        guard.extend(self.unchanged.iter().map(|key| comparison(key, "version", ">", 0)));
         // A flat guard leaves the whole limit to the writes.
         if guard.len() <= MAX_COMPARISONS {
-            match apply(session, &guard, None, writes).await? {
+            match apply(session, &guard, writes).await? {
                 Attempt::TooLarge(_) if guard.len() > LEAF_COMPARISONS => {}
                 attempt @ (Attempt::Applied { .. } | Attempt::Conflict | Attempt::TooLarge(_)) => return Ok(attempt),
             }
         }
         let nested = nest(&std::mem::take(&mut guard), &[prefix, b"0"].concat());
-        apply(session, &[], Some(nested), writes).await
+        // As siblings, the guard and the writes do not share the limit.
+        let writes = operation_of(txn_of(writes.iter().filter_map(Write::operation)));
+        send(session, &txn_of([nested, writes])).await
     }
 
     /// Returns a comparison for each range between the keys with a lease.
@@ -128,18 +130,21 @@ impl PrefixGuard {
             .chain(self.leased.iter().map(|key| key_after(key)));
         let last_end = KeySpan::prefix(prefix).end;
         let ends = self.leased.iter().map(|key| Some(&key[..])).chain([last_end.as_deref()]);
-        let comparison = |(start, end): (Option<Vec<u8>>, Option<&[u8]>)| {
+        let of_range = |(start, end): (Option<Vec<u8>>, Option<&[u8]>)| {
+            let start = start.filter(|start| end.is_none_or(|end| &start[..] < end))?;
             let mut comparison = json!({"target": "mod_revision", "op": "<", "value": revision + 1});
-            set_bytes(
-                &mut comparison,
-                "start",
-                &start.filter(|start| end.is_none_or(|end| &start[..] < end))?,
-            );
+            set_bytes(&mut comparison, "start", &start);
             end.into_iter().for_each(|end| set_bytes(&mut comparison, "end", end));
             Some(comparison)
         };
-        starts.zip(ends).filter_map(comparison).collect()
+        starts.zip(ends).filter_map(of_range).collect()
     }
+}
+
+/// Returns the range from `first` up to and including `last`.
+pub(in crate::cli) fn keys_between(first: &[u8], last: &[u8]) -> Range {
+    let (start, end) = (Some(first.to_vec()), key_after(last));
+    Range::Between { start, end }
 }
 
 /// Returns the next possible key, if there is one. The server rejects a range that starts with a longer key than it can store.

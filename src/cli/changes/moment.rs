@@ -7,6 +7,7 @@ use metcd_server::config::units::read_duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use super::compare::at_retained;
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::io::output::warn;
@@ -83,7 +84,7 @@ impl Point {
     }
 }
 
-/// Returns the revision that was current at a time, and true. If the history starts later, returns its first state, and false.
+/// Returns the revision that was current at a time, and true. If the history starts later, returns its first readable state, and false.
 pub(in crate::cli) async fn revision_at(
     session: &Session,
     prefix: &[u8],
@@ -119,8 +120,13 @@ pub(in crate::cli) async fn revision_at(
         );
         return Ok((early, true));
     }
-    // Otherwise, a compacted change or one without a time can also be late.
-    Ok((early, is_dated))
+    if is_dated {
+        return Ok((early, true));
+    }
+    // A compacted change or one without a time can also be late. The state before the oldest retained change can be compacted.
+    let range = Range::prefix(prefix);
+    let (_, oldest) = at_retained(early.max(1), |revision| session.client.count(&range, Some(revision))).await?;
+    Ok((oldest, false))
 }
 
 /// Returns the last retained change of a range up to a revision.

@@ -8,6 +8,7 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use similar::TextDiff;
 
+use super::batch::Write;
 use super::compare::Difference;
 use crate::cli::client::Session;
 use crate::cli::io::output::{Format, argument, colours, print_styled, visible, warn};
@@ -162,6 +163,13 @@ impl Report {
             Effect::Delete => &mut self.deleted,
             Effect::Skip => &mut self.skipped,
         } += 1;
+    }
+
+    /// Records the revision of the last transaction, and its revert unless earlier writes need another command.
+    pub(in crate::cli) fn add_transaction(&mut self, session: &Session, revision: u64, writes: &[Write<Effect>]) {
+        writes.iter().for_each(|write| self.count(write.origin));
+        self.revision = Some(revision);
+        self.revert.get_or_insert(format!("metcd revert {revision}{}", session.flags));
     }
 
     /// Prints the summary. `planned` has the differences of a dry run.

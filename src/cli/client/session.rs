@@ -25,6 +25,12 @@ pub(in crate::cli) struct Session {
 }
 
 impl Session {
+    /// Returns the session for a comparison of keys, in which a stale read would skip a changed key.
+    pub(in crate::cli) fn linearizable(&self) -> Session {
+        let client = self.client.clone().with_serializable_reads(false);
+        Session { client, ..self.clone() }
+    }
+
     /// Prints a result in the selected format: as JSON, as one line, or as a table with one row of named cells.
     pub(in crate::cli) fn show<const N: usize>(
         &self,

@@ -39,8 +39,7 @@ impl LiveLeases {
         if keys.is_empty() || self.can_only_write == Some(true) {
             return Ok(Vec::new());
         }
-        // A stale read would miss a new lease.
-        let client = session.client.clone().without_idempotency_keys().with_serializable_reads(false);
+        let client = session.linearizable().client.without_idempotency_keys();
         let comparisons = keys.iter().map(|key| Compare::lease(key, CompareOp::Equal, 0));
         match client.transact(&comparisons.fold(Txn::new(), Txn::when)).await {
             Ok(response) if response.succeeded => return Ok(Vec::new()),

@@ -1,4 +1,4 @@
-//! Reads a file of settings as the source of `metcd sync`.
+//! Reads the source of `metcd sync`.
 
 use std::collections::HashMap;
 
@@ -9,14 +9,22 @@ use super::json::InputError;
 use super::lists::Item;
 use super::repeats::Overridden;
 use super::{FileFormat, InputArgs, Source, before_any_write};
-use crate::cli::CliError;
 use crate::cli::io::output::warn;
+use crate::cli::{CliError, directory};
 
 const NOTHING_WRITTEN: &str = "nothing was written";
 
 impl InputArgs {
-    /// Returns the last value of each name, with `prefix` before the name.
+    /// Returns the files of a directory, or the last value of each name in a file. `prefix` is put before each name.
     pub(in crate::cli) fn read_settings(&self, prefix: &[u8]) -> Result<Vec<KeyValue>, CliError> {
+        if self.file.is_dir() {
+            if self.format.is_some() || self.encoding.is_some() || self.table.is_set() {
+                return Err(CliError::usage(
+                    "each file of a directory is one key with its exact bytes: omit the flags of a format, or specify a file of settings",
+                ));
+            }
+            return directory::read(&self.file, prefix);
+        }
         if self.format.is_some_and(|format| !format.has_settings()) {
             return Err(CliError::usage(
                 "a sync reads settings: use --format env, properties, json-map or csv",

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{ArgGroup, Args};
-use metcd_client::{Condition, GetOptions, HistoryOptions, KeyValue, PutOptions, Range};
+use metcd_client::{Condition, HistoryOptions, KeyValue, PutOptions, Range};
 use metcd_server::backup::{Target, format_time};
 
 use super::missing::{self, Lookup};
@@ -11,7 +11,7 @@ use crate::cli::CliError;
 use crate::cli::backup::online::args::{OnlineArgs, requires_prefix};
 use crate::cli::backup::online::no_space;
 use crate::cli::backup::online::summary::Summary;
-use crate::cli::changes::compare::{Difference, State, at_retained, compare};
+use crate::cli::changes::compare::{Difference, State, compare, get_at};
 use crate::cli::changes::moment::{Point, revision_at, revision_of_key_at};
 use crate::cli::changes::show::Effect;
 use crate::cli::changes::space::{Shortfall, Space};
@@ -102,25 +102,17 @@ async fn revision_of(session: &Session, prefix: &[u8], typed: &OsString) -> Resu
     match revision_at(session, prefix, session.revision().await?, time_ms, &|| Ok(())).await? {
         // Revision 1 is the empty store.
         (revision, true) | (revision @ 1, false) => Ok(revision),
-        (before_first_change, false) => {
-            let range = Range::prefix(prefix);
-            let (_, oldest) = at_retained(before_first_change, |revision| session.client.count(&range, Some(revision))).await?;
-            let time = format_time(time_ms);
-            Err(CliError::Failed(format!(
-                "the history starts after {time}: specify a revision, such as {oldest}"
-            )))
-        }
+        (oldest, false) => Err(CliError::Failed(format!(
+            "the history starts after {}: specify a revision, such as {oldest}",
+            format_time(time_ms)
+        ))),
     }
 }
 
 async fn diff_key(session: &Session, key: &[u8], from: u64, to: Option<u64>) -> Result<(), CliError> {
     let (from, to) = (at(session, key, Some(from)).await?, at(session, key, to).await?);
     if from.is_none() && to.is_none() {
-        let hint = match missing::prefix_hint(session, key, Lookup::History).await {
-            Some(hint) => format!(" ({hint} with metcd log)"),
-            None => missing::hint(session, key, Lookup::History).await,
-        };
-        let typed = session.key_as_typed(key);
+        let (typed, hint) = (session.key_as_typed(key), missing::hint(session, key, Lookup::History).await);
         return Err(CliError::NotMet(format!("{typed} did not exist at either revision{hint}")));
     }
     if session.format == Format::Json {
@@ -132,13 +124,7 @@ async fn diff_key(session: &Session, key: &[u8], from: u64, to: Option<u64>) -> 
 /// Reads a key at a revision. A compacted revision works if the version of that time survived the compaction, because `log` lists that
 /// version.
 async fn at(session: &Session, key: &[u8], revision: Option<u64>) -> Result<Option<KeyValue>, CliError> {
-    let get = async |revision| {
-        let options = GetOptions {
-            revision,
-            min_revision: None,
-        };
-        session.client.get_with(key, &options).await
-    };
+    let get = async |revision| session.client.get_with(key, &get_at(revision)).await;
     let failed = match get(revision).await {
         Ok(found) => return Ok(found),
         Err(error) => error,

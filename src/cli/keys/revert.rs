@@ -1,6 +1,6 @@
 //! `metcd revert`: undoes one revision.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::cli::CliError;
 use crate::cli::changes::batch::has_revision;
 use crate::cli::changes::compare::Difference;
-use crate::cli::changes::guard::{self, Attempt, key_after};
+use crate::cli::changes::guard::{self, Attempt, keys_between};
 use crate::cli::changes::show::{Keys, Report};
 use crate::cli::client::Session;
 use crate::cli::export::{Unit, progress};
@@ -39,8 +39,7 @@ pub(crate) struct RevertArgs {
 type Inverse = BTreeMap<Vec<u8>, Difference>;
 
 pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliError> {
-    let (mut session, revision) = (session.clone(), args.revision);
-    session.client = session.client.with_serializable_reads(false);
+    let (session, revision) = (session.linearizable(), args.revision);
     let (mut keys, ranges) = read(&session, revision).await?;
     let (mut lost, mut new_leased, mut kept, mut report) = (Keys::default(), Keys::default(), Keys::default(), Report::default());
     keys.retain(|key, Difference { old, new }| {
@@ -63,10 +62,8 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
     let writes = Vec::from_iter(keys.values().filter(is_needed).map(Difference::write));
     (report.unchanged, report.skipped) = ((keys.len() - writes.len()) as u64, lost.count + new_leased.count + kept.count);
     if !args.dry_run && !writes.is_empty() {
-        match guard::apply(&session, &guard, None, &writes).await? {
-            Attempt::Applied { revision } => {
-                (report.revision, report.revert) = (Some(revision), Some(format!("metcd revert {revision}{}", session.flags)))
-            }
+        match guard::apply(&session, &guard, &writes).await? {
+            Attempt::Applied { revision } => report.add_transaction(&session, revision, &writes),
             Attempt::Conflict => {
                 check_unchanged(&session, &ranges, &keys, revision).await?;
                 return Err(CliError::NotMet(format!(
@@ -82,7 +79,6 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
                 )));
             }
         }
-        writes.iter().for_each(|write| report.count(write.origin));
     }
     lost.report("not reverted", "had a lease, so their owners must write them again");
     new_leased.report("note", "are attached to a live lease and are kept: --include-leased deletes them");
@@ -127,10 +123,7 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
             .into_iter()
             .for_each(|event| by_key.entry(event.kv.key.clone()).or_default().push(event));
         if let Some((first, last)) = by_key.keys().next().zip(by_key.keys().next_back()) {
-            used.push(Range::Between {
-                start: Some(first.clone()),
-                end: key_after(last),
-            });
+            used.push(keys_between(first, last));
         }
         // Permissions can overlap.
         events.extend(by_key);
@@ -162,14 +155,11 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
         }
     }
     let inverse = events.into_iter().filter_map(|(key, mut events)| {
+        // Nested transactions can change a key several times.
+        let new = events.first_mut()?.prev.take();
         let last = events.pop()?;
-        Some((
-            key,
-            Difference {
-                old: (last.kind == EventKind::Put).then_some(last.kv),
-                new: last.prev,
-            },
-        ))
+        let old = (last.kind == EventKind::Put).then_some(last.kv);
+        Some((key, Difference { old, new }))
     });
     Ok((inverse.collect(), used))
 }
@@ -189,10 +179,7 @@ fn readable_range(permission: &Value) -> Option<Range> {
         None => STANDARD.decode(permission[format!("{name}_base64")].as_str()?).ok(),
     };
     (permission["access"] != "write").then(|| match (field("key"), field("prefix")) {
-        (Some(key), _) => Range::Between {
-            end: Some([&key[..], &[0]].concat()),
-            start: Some(key),
-        },
+        (Some(key), _) => keys_between(&key, &key),
         (None, Some(prefix)) => Range::Prefix(prefix),
         (None, None) => Range::Between {
             start: field("start"),
@@ -203,7 +190,7 @@ fn readable_range(permission: &Value) -> Option<Range> {
 
 /// Fails if one of the keys has changed after the revision. Only the history shows a key that was created and deleted again.
 async fn check_unchanged(session: &Session, ranges: &[Range], keys: &Inverse, revision: u64) -> Result<(), CliError> {
-    let (bar, mut changed) = (progress("check", Unit::Keys, 0), std::collections::BTreeSet::new());
+    let (bar, mut changed) = (progress("check", Unit::Keys, 0), BTreeSet::new());
     for range in ranges {
         let mut options = HistoryOptions {
             limit: Some(1000),

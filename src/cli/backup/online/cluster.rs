@@ -44,9 +44,7 @@ impl<'a> Cluster<'a> {
         if !args.dry_run {
             consent::require_yes(prefix, args.yes, "restores all keys")?;
         }
-        let mut session = args.redirected(client).session()?;
-        // A stale read would skip a changed key.
-        session.client = session.client.with_serializable_reads(false);
+        let mut session = args.redirected(client).session()?.linearizable();
         let runtime = runtime()?;
         let counted = runtime.block_on(session.client.count(&Range::prefix(prefix), None));
         let is_redirected = client.is_local() && args.into.is_some();

@@ -50,8 +50,7 @@ fn revision_of_time(cluster: &Cluster<'_>, time_ms: u64) -> Result<u64, CliError
     ))? {
         (revision, true) => Ok(revision),
         (oldest, false) => Err(CliError::Failed(format!(
-            "the history has no readable change at or before {}. Specify --revision, such as {oldest} for the state before \
-             the oldest change with a time, or {OTHER_SOURCES}",
+            "the history has no readable change at or before {}. Specify --revision, such as {oldest} for the closest state, or {OTHER_SOURCES}",
             format_time(time_ms)
         ))),
     }

@@ -9,6 +9,7 @@ use super::copy::KeyCopy;
 use super::summary::Summary;
 use crate::cli::CliError;
 use crate::cli::changes::batch::{Batch, Change, Write};
+use crate::cli::changes::compare::take_first;
 use crate::cli::changes::show::Effect;
 
 /// The keys of the prefix at the restored moment.
@@ -85,14 +86,14 @@ impl<'a> Plan<'a> {
 
     /// Returns the next transaction. In a dry run, also prints the effect on each key.
     pub(super) fn next_batch(&mut self) -> Result<Option<Batch<Planned>>, CliError> {
-        while let Some(key) = self.next_old.iter().chain(&self.next_live).map(|kv| &kv.key).min().cloned() {
+        loop {
+            let (old, live) = take_first(&mut self.next_old, &mut self.next_live, |kv| &kv.key);
+            let Some(key) = old.as_ref().or(live.as_ref()).map(|kv| kv.key.clone()) else {
+                break;
+            };
             self.cluster.interrupt.check()?;
             self.progress
                 .reach(self.old.keys.count - self.old.keys.unread + self.live.count - self.live.unread);
-            let (old, live) = (
-                self.next_old.take_if(|kv| kv.key == key),
-                self.next_live.take_if(|kv| kv.key == key),
-            );
             if old.is_some() {
                 self.next_old = self.old.keys.next_key()?;
             }

@@ -14,7 +14,7 @@ use super::kv::{self, AsOf, Visit, break_if};
 use crate::state::error::StateError;
 use crate::state::log::command::KeySpan;
 
-/// A scan looks for a gap after each run of this many deleted keys. Fewer keys cost less than a seek.
+/// A scan looks for a gap at its start, and after each run of this many deleted keys. Fewer keys cost less than a seek.
 const RUN_KEYS: usize = 8;
 /// Further gaps are not recorded once the earlier ones have taken this much memory.
 const MAX_BYTES: usize = 8 << 20;
@@ -36,26 +36,31 @@ impl Gaps {
     /// Like [`kv::walk`], but skips the known gaps, and records new ones.
     pub(super) fn walk(&self, index: AsOf<'_>, span: &KeySpan, is_descending: bool, visit: &mut Visit<'_>) -> Result<(), StateError> {
         let mut rest = span.clone();
-        // The number of deleted keys since the last live key, and the first of them that was looked up.
-        let (mut deleted, mut first) = (0, None::<Bytes>);
-        let record = |first: Bytes, border: &KeySpan| {
-            let gap = match is_descending {
-                true => (border.start.clone(), KeySpan::single(&first).end),
-                false => (first, border.end.clone()),
-            };
-            self.0.borrow_mut().add(index.at, gap);
-        };
+        let origin = if is_descending { span.end.as_ref() } else { Some(&span.start) };
+        let mut known = origin.and_then(|origin| self.0.borrow().reaching(index.at, origin));
+        // The number of deleted keys since the last live key.
+        let (mut deleted, mut has_live_key) = (0, false);
+        // The gap that the scan is in. It ends with the range, unless a live key follows.
+        let mut open = None::<KeySpan>;
         loop {
-            let mut known = None;
+            match known.take() {
+                None => {}
+                Some(gap) if is_descending => rest.end = Some(gap.start),
+                Some(KeySpan { end: Some(end), .. }) => rest.start = end,
+                Some(KeySpan { end: None, .. }) => break,
+            }
             let index_span = IndexSpan::new(&rest, None, is_descending);
             kv::scan(index, index_span, is_descending, true, &mut |user, version| {
                 if !version.is_tombstone {
-                    deleted = 0;
-                    if let Some(first) = first.take()
+                    (deleted, has_live_key) = (0, true);
+                    if let Some(mut gap) = open.take()
                         && let Some(live) = unescape(user)
                     {
-                        let (start, end) = ([&live[..], &[0]].concat().into(), Some(live.into()));
-                        record(first, &KeySpan { start, end });
+                        match is_descending {
+                            true => gap.start = after(&live),
+                            false => gap.end = Some(live.into()),
+                        }
+                        self.0.borrow_mut().add(index.at, gap);
                     }
                     return visit(user, version);
                 }
@@ -65,22 +70,32 @@ impl Gaps {
                 }
                 if let Some(key) = unescape(user).map(Bytes::from) {
                     known = self.0.borrow().reaching(index.at, &key).filter(|gap| gap.contains(&key));
-                    first.get_or_insert(key);
+                    open.get_or_insert_with(|| {
+                        let mut gap = span.clone();
+                        match (has_live_key, is_descending) {
+                            (false, _) => {}
+                            (true, true) => gap.end = Some(after(&key)),
+                            (true, false) => gap.start = key,
+                        }
+                        gap
+                    });
                 }
                 break_if(known.is_some())
             })?;
-            match known {
-                Some(gap) if is_descending => rest.end = Some(gap.start),
-                Some(KeySpan { end: Some(end), .. }) => rest.start = end,
-                Some(_) | None => break,
+            if known.is_none() {
+                break;
             }
         }
-        // `visit` stops a scan only at a live key, so a run that is still open reaches the end of the range.
-        if let Some(first) = first {
-            record(first, span);
+        // `visit` stops a scan only at a live key, so this gap reaches the end of the range.
+        if let Some(gap) = open {
+            self.0.borrow_mut().add(index.at, gap);
         }
         Ok(())
     }
+}
+
+fn after(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
 }
 
 impl Known {
@@ -92,7 +107,7 @@ impl Known {
     }
 
     /// Adds a gap, and merges it with those that it reaches.
-    fn add(&mut self, at: u64, (start, end): (Bytes, Option<Bytes>)) {
+    fn add(&mut self, at: u64, KeySpan { start, end }: KeySpan) {
         if self.bytes > MAX_BYTES {
             return;
         }

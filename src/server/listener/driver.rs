@@ -43,7 +43,10 @@ pub(super) async fn drive<C: GracefulConnection<Error: Debug>>(
         let mut polled = Poll::Pending;
         if activity.http2.is_set() {
             // Each response has its own task, which wakes this one. All ready tasks run first, so that they share one write.
-            ready!(others.poll(cx));
+            // Without such a task, the yield would only wake another worker thread.
+            if !activity.is_waiting() {
+                ready!(others.poll(cx));
+            }
             polled = poll_with_one_write(connection.as_mut(), activity, cx);
         } else if !activity.background.is_set() {
             polled = connection.as_mut().poll(cx);

@@ -330,7 +330,7 @@ fn run_to_the_end(config: Config, log: LogHandle) -> Result<(), CliError> {
 
 async fn serve(config: Config, log: LogHandle) -> Result<(), CliError> {
     let stop = stop_signal().map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))?;
-    match startup::run(config, StoreSetting::Explicit, log, stop).await {
+    match startup::run(config, StoreSetting::Explicit, log, Box::pin(stop)).await {
         Ok(()) => Ok(()),
         Err(error @ (ServerError::StartAgain | ServerError::ConvertAgain)) => {
             if matches!(error, ServerError::StartAgain) {

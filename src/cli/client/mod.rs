@@ -6,6 +6,7 @@ pub(super) mod local;
 mod session;
 
 use clap::Subcommand;
+use futures_util::future::LocalBoxFuture;
 
 pub(crate) use args::{CLIENT_OPTIONS, ClientArgs};
 pub(super) use session::{Session, runtime};
@@ -208,42 +209,45 @@ pub(crate) fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliE
     result.map_err(|error| args.explain_missing_token(error))
 }
 
-pub(super) async fn dispatch(session: &Session, command: &ClientCommand) -> Result<(), CliError> {
+/// The boxes keep the optimizer from merging all commands into one function, which would compile slowly.
+pub(super) fn dispatch<'a>(session: &'a Session, command: &'a ClientCommand) -> LocalBoxFuture<'a, Result<(), CliError>> {
     match command {
-        ClientCommand::Put(args) => kv::put(session, args).await,
-        ClientCommand::Get(args) => kv::get(session, args).await,
-        ClientCommand::Del(args) => kv::del(session, args).await,
-        ClientCommand::Ls(args) => list::ls(session, args).await,
-        ClientCommand::Watch(args) => watch::run(session, args, process::interrupted()).await,
-        ClientCommand::Log(args) => log::run(session, args).await,
-        ClientCommand::Diff(args) => history::diff(session, args).await,
-        ClientCommand::Restore(args) => history::restore(session, args).await,
-        ClientCommand::Sync(args) => sync::run(session, args).await,
-        ClientCommand::Revert(args) => revert::run(session, args).await,
-        ClientCommand::Txn(args) => txn::run(session, args).await,
-        ClientCommand::Lease(command) => lease::run(session, command).await,
-        ClientCommand::Lock(args) => lock::lock(session, args).await,
-        ClientCommand::Elect(args) => lock::elect(session, args).await,
-        ClientCommand::Member(command) => member::run(session, command).await,
-        ClientCommand::Leader(command) => member::leader(session, command).await,
-        ClientCommand::Login { user } => password::login(session, user).await,
-        ClientCommand::Logout => password::logout(session).await,
-        ClientCommand::Auth(command) => auth::auth(session, command).await,
-        ClientCommand::User(command) => auth::user(session, command).await,
-        ClientCommand::Role(command) => auth::role(session, command).await,
-        ClientCommand::Token(command) => auth::token(session, command).await,
-        ClientCommand::Status => ops::status(session).await,
-        ClientCommand::Health(args) => ops::health(session, args).await,
-        ClientCommand::Compact(args) => ops::compact(session, args).await,
-        ClientCommand::Hash(args) => ops::hash(session, args).await,
-        ClientCommand::Du(args) => du::run(session, args).await,
-        ClientCommand::Top(args) => top::run(session, args).await,
-        ClientCommand::Quota(command) => quota::run(session, command).await,
-        ClientCommand::Export(args) => export::export(session, args).await,
-        ClientCommand::Import(args) => import::run(session, args).await,
-        ClientCommand::Snapshot(SnapshotCommand::Save(args)) => snapshot::save(session, args).await,
+        ClientCommand::Put(args) => Box::pin(kv::put(session, args)),
+        ClientCommand::Get(args) => Box::pin(kv::get(session, args)),
+        ClientCommand::Del(args) => Box::pin(kv::del(session, args)),
+        ClientCommand::Ls(args) => Box::pin(list::ls(session, args)),
+        ClientCommand::Watch(args) => Box::pin(watch::run(session, args, process::interrupted())),
+        ClientCommand::Log(args) => Box::pin(log::run(session, args)),
+        ClientCommand::Diff(args) => Box::pin(history::diff(session, args)),
+        ClientCommand::Restore(args) => Box::pin(history::restore(session, args)),
+        ClientCommand::Sync(args) => Box::pin(sync::run(session, args)),
+        ClientCommand::Revert(args) => Box::pin(revert::run(session, args)),
+        ClientCommand::Txn(args) => Box::pin(txn::run(session, args)),
+        ClientCommand::Lease(command) => Box::pin(lease::run(session, command)),
+        ClientCommand::Lock(args) => Box::pin(lock::lock(session, args)),
+        ClientCommand::Elect(args) => Box::pin(lock::elect(session, args)),
+        ClientCommand::Member(command) => Box::pin(member::run(session, command)),
+        ClientCommand::Leader(command) => Box::pin(member::leader(session, command)),
+        ClientCommand::Login { user } => Box::pin(password::login(session, user)),
+        ClientCommand::Logout => Box::pin(password::logout(session)),
+        ClientCommand::Auth(command) => Box::pin(auth::auth(session, command)),
+        ClientCommand::User(command) => Box::pin(auth::user(session, command)),
+        ClientCommand::Role(command) => Box::pin(auth::role(session, command)),
+        ClientCommand::Token(command) => Box::pin(auth::token(session, command)),
+        ClientCommand::Status => Box::pin(ops::status(session)),
+        ClientCommand::Health(args) => Box::pin(ops::health(session, args)),
+        ClientCommand::Compact(args) => Box::pin(ops::compact(session, args)),
+        ClientCommand::Hash(args) => Box::pin(ops::hash(session, args)),
+        ClientCommand::Du(args) => Box::pin(du::run(session, args)),
+        ClientCommand::Top(args) => Box::pin(top::run(session, args)),
+        ClientCommand::Quota(command) => Box::pin(quota::run(session, command)),
+        ClientCommand::Export(args) => Box::pin(export::export(session, args)),
+        ClientCommand::Import(args) => Box::pin(import::run(session, args)),
+        ClientCommand::Snapshot(SnapshotCommand::Save(args)) => Box::pin(snapshot::save(session, args)),
         // Handled in `run`.
-        ClientCommand::Backup(_) | ClientCommand::Bench(_) | ClientCommand::Shell | ClientCommand::Snapshot(_) => Ok(()),
+        ClientCommand::Backup(_) | ClientCommand::Bench(_) | ClientCommand::Shell | ClientCommand::Snapshot(_) => {
+            Box::pin(async { Ok(()) })
+        }
     }
 }
 

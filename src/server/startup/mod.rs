@@ -41,7 +41,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::FusedFuture as _;
+use futures_util::future::{BoxFuture, FusedFuture as _, LocalBoxFuture};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{Sender, channel, unbounded_channel};
 
@@ -82,7 +82,18 @@ const STOP_WITHIN: Duration = Duration::from_secs(9);
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a member until `stop` resolves or the member fails.
-pub async fn run(config: Config, store: StoreSetting, log: LogHandle, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
+///
+/// The futures are boxed, because the caller of an `async fn` would compile the handlers again in its own crate.
+pub fn run(
+    config: Config,
+    store: StoreSetting,
+    log: LogHandle,
+    stop: BoxFuture<'static, ()>,
+) -> LocalBoxFuture<'static, Result<(), ServerError>> {
+    Box::pin(run_member(config, store, log, stop))
+}
+
+async fn run_member(config: Config, store: StoreSetting, log: LogHandle, stop: BoxFuture<'static, ()>) -> Result<(), ServerError> {
     tokio::spawn(orphans::collect());
     let drain = config.server.drain;
     // An invalid key file is reported before the member joins a cluster.

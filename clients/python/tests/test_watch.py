@@ -1,14 +1,20 @@
 """Watches and mirrors."""
 
 import asyncio
+import json
+import time
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 
 import pytest
+from aiohttp import web
 from harness import PATIENCE, Cluster, Proxy, eventually, problem, until
 
 import metcd
+from metcd._keys import list_keys
+from metcd._portal import Portal
 
 
 def test_watch_starts_with_its_block_or_at_a_revision(db: metcd.Client, p: str) -> None:
@@ -22,6 +28,68 @@ def test_watch_starts_with_its_block_or_at_a_revision(db: metcd.Client, p: str) 
         assert (put.type, put.revision, put.prev, len(put.kv.value)) == ("put", result.revision, None, 1_000_000)
     with pytest.raises(metcd.Closed):
         new.next()
+
+
+def past_revisions(db: metcd.Client, p: str, count: int) -> list[int]:
+    return [db.put(p, str(number)) for number in range(count)]
+
+
+def test_received_events_need_no_change_of_threads(db: metcd.Client, p: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    result = db.txn(then=[metcd.Put(f"{p}{number:02}", "") for number in range(50)])
+    with db.watch(p, prefix=True, from_revision=result.revision) as events:
+        keys = [next(events).kv.key]
+        with monkeypatch.context() as patch:
+            patch.delattr(Portal, "call")
+            keys += [next(events).kv.key for _ in range(49)]
+    assert keys == list(db.list(p))
+
+
+def test_threads_share_the_events_of_a_watch(db: metcd.Client, p: str) -> None:
+    revisions = past_revisions(db, p, 40)
+    with db.watch(p, from_revision=revisions[0]) as events, ThreadPoolExecutor(4) as threads:
+        shares = list(threads.map(lambda _: [events.next(PATIENCE).revision for _ in range(10)], range(4)))
+    assert all(share == sorted(share) for share in shares)
+    assert sorted(revision for share in shares for revision in share) == revisions
+
+
+@pytest.mark.parametrize("closes_client", [False, True])
+def test_close_discards_received_events(db: metcd.Client, p: str, closes_client: bool) -> None:
+    result = db.txn(then=[metcd.Put(p + name, "") for name in "abc"])
+    with db.watch(p, prefix=True, from_revision=result.revision) as events:
+        next(events)
+        if closes_client:
+            db.close()
+            with pytest.raises(metcd.Closed):
+                next(events)
+    with pytest.raises(metcd.Closed):
+        next(events)
+
+
+async def test_busy_reader_lets_other_tasks_run(db: metcd.Client, adb: metcd.AsyncClient, p: str) -> None:
+    revisions = past_revisions(db, p, 5)
+    async with adb.watch(p, from_revision=revisions[0]) as events:
+        await events.next()
+        for revision in revisions[1:]:
+            time.sleep(0.02)  # noqa: ASYNC251
+            has_run = asyncio.Event()
+            asyncio.get_running_loop().call_soon(has_run.set)
+            assert (await events.next()).revision == revision
+            assert has_run.is_set()
+
+
+async def test_events_before_an_error_message_are_delivered_once(adb: metcd.AsyncClient, proxy: Proxy, p: str) -> None:
+    revisions = [await adb.put(p, str(number)) for number in range(3)]
+    changes = [{"type": "change", "revision": one, "events": [{"type": "put", "kv": {"key": p, "mod_revision": one}}]} for one in revisions]
+    lines = [*changes[:2], {"type": "error", "code": "no_leader"}, changes[0]]
+    cluster = (await list_keys(adb._transport, p)).cluster or ""
+
+    async def respond(_request: web.BaseRequest) -> web.Response:
+        headers = {"Metcd-Revision": str(revisions[0] - 1), "Metcd-Cluster": cluster}
+        return web.Response(text="".join(json.dumps(line) + "\n" for line in lines), headers=headers)
+
+    proxy.faults = [respond]
+    async with proxy.client() as db, db.watch(p, from_revision=revisions[0]) as events:
+        assert [(await events.next(PATIENCE)).revision for _ in revisions] == revisions
 
 
 async def test_truncated_event_is_delivered_once(adb: metcd.AsyncClient, proxy: Proxy, p: str) -> None:

@@ -164,7 +164,7 @@ class AsyncClient(BaseClient):
         async def watching() -> AsyncIterator[AsyncFeed[Event]]:
             changes = Changes(self._transport, key, prefix=prefix, from_revision=from_revision, prev=prev)
             await changes.connect()
-            with feed_of(self._transport, changes.stream, changes.next) as feed:
+            with feed_of(self._transport, changes.stream, changes.received) as feed:
                 yield feed
 
         return AsyncBlock(watching())._remind("watch")

@@ -1,10 +1,11 @@
 """Reads of keys: one key, a prefix at one revision, and the changes after a revision."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from itertools import chain
 
 from ._errors import Compacted, Error
-from ._model import Event, KeyValue, read_event, read_kv, to_key
+from ._model import Event, Json, KeyValue, read_event, read_kv, to_key
 from ._stream import Stream
 from ._transport import Request, Response, Transport, escape
 
@@ -98,12 +99,19 @@ class Changes:
 
     async def next(self) -> list[Event]:
         """Returns all events of the next revision."""
-        while True:
-            message = await self.stream.next()
-            # Progress notifications count too. Otherwise, a quiet watch could not resume after a compaction.
-            self._from_revision = message["revision"] + 1
-            if message.get("events"):
-                return [read_event(event) for event in message["events"]]
+        while not (events := self._events(await self.stream.next())):
+            pass
+        return events
+
+    async def received(self) -> Iterator[Event]:
+        """Returns the events of the next revision, and of all later ones that have arrived with it. The caller must read all of them."""
+        first = await self.next()
+        return chain(first, chain.from_iterable(map(self._events, iter(self.stream.next_received, None))))
+
+    def _events(self, message: Json) -> list[Event]:
+        # Progress notifications count too. Otherwise, a quiet watch could not resume after a compaction.
+        self._from_revision = message["revision"] + 1
+        return [read_event(event) for event in message.get("events", ())]
 
     def _request(self) -> Request:
         return Request("GET", "/v1/watch", {**self._params, "from_revision": self._from_revision}, stream=True, urgent=True)

@@ -32,7 +32,8 @@ def write_field(name: str, data: str | bytes) -> Json:
 
 
 def read_field(source: Json, name: str) -> bytes:
-    return to_bytes(source[name]) if name in source else base64.b64decode(source.get(f"{name}_base64", ""))
+    text: str | None = source.get(name)
+    return text.encode() if text is not None else base64.b64decode(source.get(f"{name}_base64", ""))
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,12 +59,12 @@ class KeyValue:
 
 def read_kv(source: Json) -> KeyValue:
     return KeyValue(
-        key=to_key(read_field(source, "key")),
-        value=read_field(source, "value"),
-        create_revision=source.get("create_revision", 0),
-        mod_revision=source["mod_revision"],
-        version=source.get("version", 0),
-        lease=int(source["lease"]) if source.get("lease") else None,
+        source.get("key") or to_key(read_field(source, "key")),
+        read_field(source, "value"),
+        source.get("create_revision", 0),
+        source["mod_revision"],
+        source.get("version", 0),
+        int(source["lease"]) if source.get("lease") else None,
     )
 
 

@@ -40,6 +40,9 @@ class Portal:
         if self.pid != os.getpid():
             raise Closed("this object belongs to the parent process: create it after the fork. A mirror without `with` reopens itself")
 
+    def is_open(self) -> bool:
+        return not self._closed and self.pid == os.getpid()
+
     def call(self, action: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None) -> T:
         """Runs an action on the loop.
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -14,6 +15,8 @@ from ._transport import NETWORK_ERRORS, Request, Response, Transport, log
 T = TypeVar("T")
 
 RECONNECT_PAUSE = 0.1
+# A task that never waits for an item lets other tasks, such as the renewals of its leases, run after this number of seconds.
+_TURN = 0.01
 
 
 async def persist(transport: Transport, action: Callable[[], Awaitable[T]], description: str) -> T:
@@ -78,19 +81,25 @@ class Stream:
 
     async def next(self) -> Json:
         """Returns the next message. The member repeats a permanent error, such as `compacted`, in response to the reconnect."""
-        while True:
-            if self._lines:
-                message: Json = json.loads(self._lines.popleft())
-                if "error" not in message and message.get("type") != "error":
-                    return message
-                if self._response:
-                    self._response.member.fail()
-                self.disconnect()
-            elif self._response is None:
+        while (message := self.next_received()) is None:
+            if self._response is None:
                 await asyncio.sleep(RECONNECT_PAUSE)
                 await persist(self._transport, self.connect, self._description)
             else:
                 await self._read(self._response)
+        return message
+
+    def next_received(self) -> Json | None:
+        """Returns the next message if it has already arrived. An error message ends the connection."""
+        if not self._lines:
+            return None
+        message: Json = json.loads(self._lines.popleft().decode())
+        if "error" not in message and message.get("type") != "error":
+            return message
+        if self._response:
+            self._response.member.fail()
+        self.disconnect()
+        return None
 
     async def _read(self, response: Response) -> None:
         chunk = b""
@@ -118,14 +127,25 @@ class AsyncFeed(Generic[T]):
     def __init__(self, transport: Transport, fetch: Callable[[], Awaitable[Iterable[T]]]) -> None:
         self._transport = transport
         self._fetch = fetch
+        # The synchronous feed also takes items, in other threads.
         self._items: deque[T] = deque()
+        self._turn_ends_at = 0.0
         self._fetching: asyncio.Task[None] | None = None
         self._error: Exception | None = None
 
     async def next(self, timeout: float | None = None) -> T:
         """Returns the next item. Raises `TimeoutError` if none arrives within `timeout` seconds."""
+        if self._items and time.monotonic() > self._turn_ends_at:
+            await asyncio.sleep(0)
+            self._turn_ends_at = time.monotonic() + _TURN
+        try:
+            return self._items.popleft()
+        except IndexError:
+            pass
         async with asyncio.timeout(timeout):
-            while not self._items:
+            while True:
+                with suppress(IndexError):
+                    return self._items.popleft()
                 if error := self._error:
                     # The cause can pass, as when a role is granted again, so the next call tries again.
                     if isinstance(error, Error) and not isinstance(error, Closed | Compacted):
@@ -134,9 +154,9 @@ class AsyncFeed(Generic[T]):
                 # A separate task, so that a reconnect continues while the caller polls with short timeouts.
                 fetching = self._fetching = self._fetching or self._transport.spawn(self._fill())
                 await asyncio.wait([fetching])
+                self._turn_ends_at = time.monotonic() + _TURN
                 if fetching.cancelled():
                     self._error = self._error or Closed("the client is closed")
-        return self._items.popleft()
 
     def __aiter__(self) -> Self:
         return self

@@ -42,6 +42,12 @@ class Feed(Generic[T]):
 
     def next(self, timeout: float | None = None) -> T:
         """Returns the next item. Raises `TimeoutError` if none arrives within `timeout` seconds."""
+        # A change of threads for each item would cost several times as much as the item.
+        if self._inner._items and self._portal.is_open():
+            try:
+                return self._inner._items.popleft()
+            except IndexError:
+                pass  # Another thread has taken the last item.
         return self._portal.call(lambda: self._inner.next(timeout))
 
     def __iter__(self) -> Self:

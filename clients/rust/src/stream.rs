@@ -93,7 +93,7 @@ impl Lines {
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         loop {
             let unsearched = self.buffer.get(self.searched..).unwrap_or_default();
-            if let Some(at) = unsearched.iter().position(|&byte| byte == b'\n') {
+            if let Some(at) = memchr::memchr(b'\n', unsearched) {
                 let line = self.buffer.split_to(self.searched + at).freeze();
                 self.buffer.advance(1);
                 self.searched = 0;

@@ -1,7 +1,7 @@
 //! Typed transactions.
 
 use http::Method;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::encode::Target;
@@ -14,7 +14,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn transact(&self, txn: &Txn) -> Result<TxnResponse, ClientError> {
-        let body = txn.to_json()?.to_string();
+        let body = super::json::to_bytes(&txn.to_wire()?)?;
         self.fetch(&self.writing(Method::POST, Target::new("/v1/txn"), body)).await
     }
 }
@@ -68,11 +68,30 @@ impl Txn {
         self
     }
 
-    fn to_json(&self) -> Result<Value, ClientError> {
-        let compare: Value = self.compare.iter().map(|compare| compare.0.clone()).collect();
-        let branch = |ops: &[Op]| ops.iter().map(Op::to_json).collect::<Result<Value, _>>();
-        Ok(json!({"compare": compare, "then": branch(&self.then)?, "else": branch(&self.or_else)?}))
+    fn to_wire(&self) -> Result<TxnWire<'_>, ClientError> {
+        Ok(TxnWire {
+            compare: self.compare.iter().map(|compare| &compare.0).collect(),
+            then: self.then.iter().map(Op::to_wire).collect::<Result<_, _>>()?,
+            or_else: self.or_else.iter().map(Op::to_wire).collect::<Result<_, _>>()?,
+        })
     }
+}
+
+#[derive(Serialize)]
+struct TxnWire<'a> {
+    compare: Vec<&'a Value>,
+    then: Vec<OpWire<'a>>,
+    #[serde(rename = "else")]
+    or_else: Vec<OpWire<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum OpWire<'a> {
+    Put(&'a Value),
+    Get(&'a Value),
+    Delete(&'a Value),
+    Txn(TxnWire<'a>),
 }
 
 /// One key or a key range. Strings, byte strings and [`Range`] convert to this type.
@@ -249,12 +268,12 @@ impl Op {
         self
     }
 
-    fn to_json(&self) -> Result<Value, ClientError> {
+    fn to_wire(&self) -> Result<OpWire<'_>, ClientError> {
         Ok(match &self.kind {
-            Kind::Put => json!({"put": self.fields}),
-            Kind::Get => json!({"get": self.fields}),
-            Kind::Delete => json!({"delete": self.fields}),
-            Kind::Txn(txn) if self.fields == json!({}) => json!({"txn": txn.to_json()?}),
+            Kind::Put => OpWire::Put(&self.fields),
+            Kind::Get => OpWire::Get(&self.fields),
+            Kind::Delete => OpWire::Delete(&self.fields),
+            Kind::Txn(txn) if self.fields == json!({}) => OpWire::Txn(txn.to_wire()?),
             Kind::Txn(_) => {
                 let message = "a nested transaction has no options: call `with_lease` and `with_prev` on its operations";
                 return Err(ClientError::Invalid(message.to_owned()));

@@ -95,25 +95,40 @@ pub enum Message {
     },
 }
 
+/// A line of the stream. serde would copy each line before it decodes an enum with a tag.
 #[derive(Deserialize)]
-#[serde(tag = "type", rename_all = "lowercase")]
-enum Wire {
-    Open {
-        revision: u64,
-    },
-    Change {
-        revision: u64,
-        events: Vec<Event>,
-    },
-    Progress {
-        revision: u64,
-    },
-    Error {
-        code: String,
-        #[serde(default)]
-        detail: String,
-        compacted_revision: Option<u64>,
-    },
+struct Wire {
+    #[serde(rename = "type")]
+    kind: WireKind,
+    revision: Option<u64>,
+    events: Option<Vec<Event>>,
+    code: Option<String>,
+    #[serde(default)]
+    detail: String,
+    compacted_revision: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum WireKind {
+    Open,
+    Change,
+    Progress,
+    Error,
+}
+
+/// Returns the message of a line, or the error that the line reports.
+fn parse(line: &[u8]) -> Result<Message, ClientError> {
+    let wire: Wire = json::parse(line)?;
+    match (wire.kind, wire.revision, wire.events, wire.code) {
+        (WireKind::Open, Some(revision), ..) => Ok(Message::Open { revision }),
+        (WireKind::Change, Some(revision), Some(events), _) => Ok(Message::Change { revision, events }),
+        (WireKind::Progress, Some(revision), ..) => Ok(Message::Progress { revision }),
+        (WireKind::Error, _, _, Some(code)) => Err(rejection(code, wire.detail, wire.compacted_revision)),
+        _ => Err(ClientError::Protocol(
+            "a watch message lacks its revision, events or code".to_owned(),
+        )),
+    }
 }
 
 /// A watch that resumes automatically. Dropping it closes the stream.
@@ -162,14 +177,14 @@ struct Connection {
 }
 
 impl Connection {
-    async fn next(&mut self) -> Result<Wire, ClientError> {
+    async fn next(&mut self) -> Result<Message, ClientError> {
         let broken = |why: &str| ClientError::Protocol(why.to_owned());
         loop {
             tokio::select! {
                 biased;
                 line = self.lines.next() => {
                     self.restart_silence();
-                    return json::parse(&line?.ok_or_else(|| broken("the watch stream was closed"))?);
+                    return parse(&line?.ok_or_else(|| broken("the watch stream was closed"))?);
                 }
                 () = &mut self.silence => {
                     // A large message can take longer on a slow network.
@@ -238,27 +253,16 @@ impl Watch {
     /// with the last error if an interruption exceeds [`WatchOptions::outage`].
     pub async fn next(&mut self) -> Result<Message, ClientError> {
         loop {
-            let problem = match self.next_wire().await {
-                Ok(Wire::Open { revision }) => {
-                    self.note(revision);
-                    if std::mem::replace(&mut self.opened, true) {
+            let problem = match self.receive().await {
+                Ok(message) => {
+                    if let Message::Open { revision } | Message::Change { revision, .. } | Message::Progress { revision } = message {
+                        self.note(revision);
+                    }
+                    if matches!(message, Message::Open { .. }) && std::mem::replace(&mut self.opened, true) {
                         continue;
                     }
-                    return Ok(Message::Open { revision });
+                    return Ok(message);
                 }
-                Ok(Wire::Change { revision, events }) => {
-                    self.note(revision);
-                    return Ok(Message::Change { revision, events });
-                }
-                Ok(Wire::Progress { revision }) => {
-                    self.note(revision);
-                    return Ok(Message::Progress { revision });
-                }
-                Ok(Wire::Error {
-                    code,
-                    detail,
-                    compacted_revision,
-                }) => rejection(code, detail, compacted_revision),
                 Err(error) => error,
             };
             if let Link::Up(connection) = &self.link {
@@ -289,7 +293,7 @@ impl Watch {
         self.reported = false;
     }
 
-    async fn next_wire(&mut self) -> Result<Wire, ClientError> {
+    async fn receive(&mut self) -> Result<Message, ClientError> {
         loop {
             match &mut self.link {
                 Link::Up(connection) => return connection.next().await,
@@ -374,20 +378,25 @@ mod tests {
 
     #[test]
     fn watch_messages_are_parsed() {
-        let wire: Wire =
-            json::parse(br#"{"type":"change","revision":43,"events":[{"type":"delete","kv":{"key":"a","mod_revision":43}}]}"#).unwrap();
-        let Wire::Change { revision: 43, events } = wire else {
+        let change = parse(br#"{"type":"change","revision":43,"events":[{"type":"delete","kv":{"key":"a","mod_revision":43}}]}"#);
+        let Ok(Message::Change { revision: 43, events }) = change else {
             panic!("not a change")
         };
         assert_eq!((events[0].kind, events[0].kv.key.as_slice()), (EventKind::Delete, &b"a"[..]));
-        let wire: Wire = json::parse(br#"{"type":"error","code":"compacted","detail":"d","compacted_revision":9}"#).unwrap();
-        assert!(matches!(
-            wire,
-            Wire::Error {
-                compacted_revision: Some(9),
-                ..
-            }
-        ));
+        let error = parse(br#"{"type":"error","code":"compacted","detail":"d","compacted_revision":9}"#).unwrap_err();
+        assert_eq!(error.problem().unwrap().compacted_revision, Some(9));
+    }
+
+    #[test]
+    fn an_incomplete_message_is_an_error() {
+        for line in [
+            r#"{"type":"change","revision":1}"#,
+            r#"{"type":"progress"}"#,
+            r#"{"type":"error"}"#,
+            r#"{"revision":1}"#,
+        ] {
+            assert!(matches!(parse(line.as_bytes()), Err(ClientError::Protocol(_))), "{line}");
+        }
     }
 
     #[test]

@@ -19,12 +19,38 @@ pub fn is_unsafe(c: char) -> bool {
 
 /// Escapes unsafe characters and invalid UTF-8. `keep_lines` leaves newlines and tabs unchanged.
 pub fn visible(bytes: &[u8], keep_lines: bool) -> String {
-    escaped(bytes, |c| match c {
-        '\n' | '\t' if keep_lines => Escape::None,
-        c if c.is_control() => Escape::Bytes,
-        c if is_unsafe(c) => Escape::Unicode,
-        _ => Escape::None,
-    })
+    let mut out = String::with_capacity(bytes.len());
+    push_visible(&mut out, bytes, keep_lines);
+    out
+}
+
+/// Like [`visible`], but appends to `out`.
+pub fn push_visible(out: &mut String, mut bytes: &[u8], keep_lines: bool) {
+    while !bytes.is_empty() {
+        // Printable ASCII is copied without decoding. It is never part of a longer character.
+        let (printable, rest) = split_run(bytes, true);
+        out.push_str(std::str::from_utf8(printable).unwrap_or_default());
+        let (other, rest) = split_run(rest, false);
+        if !other.is_empty() {
+            push_escaped(out, other, |c| match c {
+                '\n' | '\t' if keep_lines => Escape::None,
+                c if c.is_control() => Escape::Bytes,
+                c if is_unsafe(c) => Escape::Unicode,
+                _ => Escape::None,
+            });
+        }
+        bytes = rest;
+    }
+}
+
+/// Splits after the leading bytes that are printable ASCII, or that are not.
+fn split_run(bytes: &[u8], is_printable: bool) -> (&[u8], &[u8]) {
+    // At the optimization level of this crate, an iterator costs a call for each byte.
+    let mut length = 0;
+    while length < bytes.len() && matches!(bytes[length], b' '..=b'~') == is_printable {
+        length += 1;
+    }
+    bytes.split_at(length)
 }
 
 /// Escapes the unsafe characters that a JSON encoder leaves in strings. The value of the document is unchanged.
@@ -32,7 +58,7 @@ pub fn visible(bytes: &[u8], keep_lines: bool) -> String {
 pub fn visible_json(json: &str) -> Cow<'_, str> {
     // Characters below DEL are already escaped, or are whitespace between tokens.
     let is_left = |c: char| c >= '\x7f' && is_unsafe(c);
-    if json.bytes().all(|byte| byte < 0x7f) || !json.contains(is_left) {
+    if (json.is_ascii() && memchr::memchr(0x7f, json.as_bytes()).is_none()) || !json.contains(is_left) {
         return Cow::Borrowed(json);
     }
     Cow::Owned(escaped(json.as_bytes(), |c| if is_left(c) { Escape::Json } else { Escape::None }))
@@ -54,20 +80,24 @@ pub enum Escape {
 /// Writes each character in the notation that `escape` selects, and invalid UTF-8 as `\xNN`.
 pub fn escaped(bytes: &[u8], escape: impl Fn(char) -> Escape) -> String {
     let mut out = String::with_capacity(bytes.len());
+    push_escaped(&mut out, bytes, escape);
+    out
+}
+
+fn push_escaped(out: &mut String, bytes: &[u8], escape: impl Fn(char) -> Escape) {
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
             match escape(c) {
                 Escape::None => out.push(c),
                 Escape::Backslash => out.extend(['\\', c]),
                 Escape::Bytes if matches!(c, '\n' | '\t' | '\r') => out.extend(c.escape_default()),
-                Escape::Bytes => push_bytes(&mut out, c.encode_utf8(&mut [0; 4]).as_bytes()),
+                Escape::Bytes => push_bytes(out, c.encode_utf8(&mut [0; 4]).as_bytes()),
                 Escape::Unicode => out.extend(c.escape_unicode()),
-                Escape::Json => push_units(&mut out, c.encode_utf16(&mut [0; 2])),
+                Escape::Json => push_units(out, c.encode_utf16(&mut [0; 2])),
             }
         }
-        push_bytes(&mut out, chunk.invalid());
+        push_bytes(out, chunk.invalid());
     }
-    out
 }
 
 fn push_bytes(out: &mut String, bytes: &[u8]) {
@@ -92,6 +122,7 @@ mod tests {
     fn unsafe_characters_and_invalid_bytes_are_escaped_once() {
         for (bytes, shown) in [
             (&b"a\x1b[2J\xff\n"[..], r"a\x1b[2J\xff\n"),
+            (b"\xc3a\xa4\xc3\xa4~\x7f \x1f\xe2\x80", r"\xc3a\xa4ä~\x7f \x1f\xe2\x80"),
             ("\0\t\r\x7f\u{85}\u{9b}".as_bytes(), r"\x00\t\r\x7f\xc2\x85\xc2\x9b"),
             ("\u{202e}a\u{2066}\u{61c}\u{2028}".as_bytes(), r"\u{202e}a\u{2066}\u{61c}\u{2028}"),
             ("ä\\ 👩\u{200d}💻 שלום".as_bytes(), "ä\\ 👩\u{200d}💻 שלום"),
@@ -108,6 +139,7 @@ mod tests {
         let json = serde_json::to_string(&text).unwrap();
         let shown = visible_json(&json);
         assert!(!shown.contains(is_unsafe));
+        assert_eq!(visible_json("\"\x7f\""), r#""\u007f""#);
         assert_eq!(serde_json::from_str::<String>(&shown).unwrap(), text);
     }
 }

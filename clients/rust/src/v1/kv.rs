@@ -58,17 +58,42 @@ impl<'de> Deserialize<'de> for KeyValue {
 
 impl Serialize for KeyValue {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Selected(self, Fields::All).serialize(serializer)
+    }
+}
+
+/// The fields of a key that have a meaning in a result.
+#[derive(Clone, Copy)]
+pub enum Fields {
+    All,
+    WithoutValue,
+    OfDeletion,
+}
+
+/// A key that is serialized with these fields.
+pub struct Selected<'a>(pub &'a KeyValue, pub Fields);
+
+impl Serialize for Selected<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Selected(kv, fields) = *self;
         let mut map = serializer.serialize_map(None)?;
-        for (name, base64_name, bytes) in [("key", "key_base64", &self.key), ("value", "value_base64", &self.value)] {
-            match std::str::from_utf8(bytes) {
-                Ok(text) => map.serialize_entry(name, text)?,
-                Err(_) => map.serialize_entry(base64_name, &STANDARD.encode(bytes))?,
-            }
+        let mut write_bytes = |name: &str, base64_name: &str, bytes: &[u8]| match std::str::from_utf8(bytes) {
+            Ok(text) => map.serialize_entry(name, text),
+            Err(_) => map.serialize_entry(base64_name, &STANDARD.encode(bytes)),
+        };
+        write_bytes("key", "key_base64", &kv.key)?;
+        if matches!(fields, Fields::All) {
+            write_bytes("value", "value_base64", &kv.value)?;
         }
-        map.serialize_entry("create_revision", &self.create_revision)?;
-        map.serialize_entry("mod_revision", &self.mod_revision)?;
-        map.serialize_entry("version", &self.version)?;
-        if let Some(lease) = self.lease {
+        let exists = !matches!(fields, Fields::OfDeletion);
+        if exists {
+            map.serialize_entry("create_revision", &kv.create_revision)?;
+        }
+        map.serialize_entry("mod_revision", &kv.mod_revision)?;
+        if exists {
+            map.serialize_entry("version", &kv.version)?;
+        }
+        if let Some(lease) = kv.lease {
             map.serialize_entry("lease", &lease.to_string())?;
         }
         map.end()

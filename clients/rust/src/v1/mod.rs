@@ -24,8 +24,8 @@ use serde_json::{Number, Value};
 
 pub use self::auth::{Access, AuthStatus, CreatedToken, EnableAuth, Login, RoleUpdate, Roles, TokenRequest, Tokens, UserUpdate, Users};
 pub use self::auth::{NewToken, Role, Token, User};
-pub use self::kv::Compact;
 pub use self::kv::{Changes, Deleted, Event, EventKind, KeyValue, Page, PastChange};
+pub use self::kv::{Compact, Fields, Selected};
 pub use self::lease::{Grant, LeaseId, LeaseList, Ttl};
 pub use self::lease::{Lease, LeaseDetail};
 pub use self::member::{AddMember, AddedMember, MemberRole, ReplaceMember, Transfer, UpdateMember};

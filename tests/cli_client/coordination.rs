@@ -44,6 +44,23 @@ fn a_watch_prints_every_change_in_order() {
 }
 
 #[test]
+fn a_watch_prints_a_long_history_without_waiting_for_a_further_event() {
+    let server = Server::start();
+    let (_waiting, mut next) = watch(&server, &["a"]);
+    let value = "v".repeat(1_000);
+    let script = format!("set a \"{value}\\x1b\"\n").repeat(150);
+    assert_eq!(server.metcd_with(&["shell"], script.as_bytes()).code, 0);
+    let lines: Vec<String> = (2..152).map(|revision| format!("{revision}\tput\ta\t{value}\\x1b")).collect();
+    assert!(lines.iter().all(|line| *line == next()));
+
+    let mut late = Running::spawn(server.command().args(["watch", "a", "--from-revision", "2"]).stdout(Stdio::piped()));
+    let printed = BufReader::new(late.0.stdout.take().unwrap()).lines();
+    assert_eq!(printed.take(150).map(Result::unwrap).collect::<Vec<_>>(), lines);
+    let counted = server.ok(&["watch", "a", "--from-revision", "2", "--count", "149"]);
+    assert_eq!(counted.lines().collect::<Vec<_>>(), lines[..149]);
+}
+
+#[test]
 fn a_watch_runs_a_command_for_each_change() {
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();

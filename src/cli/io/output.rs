@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::Write as _;
 use std::io::{self, IsTerminal as _};
+use std::sync::LazyLock;
 
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -17,8 +18,8 @@ use unicode_width::UnicodeWidthStr as _;
 use unit_prefix::NumberPrefix;
 
 use crate::cli::CliError;
-pub(in crate::cli) use metcd_client::text::escape::visible;
 use metcd_client::text::escape::visible_json;
+pub(in crate::cli) use metcd_client::text::escape::{push_visible, visible};
 pub(in crate::cli) use metcd_server::config::quoting::{argument, is_unseen};
 
 /// `--output`
@@ -62,9 +63,15 @@ pub(crate) fn json_text(value: &impl Serialize) -> Result<String, CliError> {
     })
 }
 
+/// Returns whether stdout is a terminal. A list would otherwise need a system call for each key.
+pub(crate) fn is_terminal() -> bool {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    *IS_TERMINAL
+}
+
 /// Prints a raw value. On a terminal, escapes control characters and appends a newline.
 pub(crate) fn value(bytes: &[u8]) -> Result<(), CliError> {
-    if !io::stdout().is_terminal() {
+    if !is_terminal() {
         return print_bytes(bytes);
     }
     let text = visible(bytes, true);
@@ -73,7 +80,7 @@ pub(crate) fn value(bytes: &[u8]) -> Result<(), CliError> {
 
 /// Appends a key and a newline. On a terminal, escapes control characters.
 pub(crate) fn push_key(out: &mut Vec<u8>, key: &[u8]) {
-    if io::stdout().is_terminal() {
+    if is_terminal() {
         out.extend_from_slice(visible(key, false).as_bytes());
     } else {
         out.extend_from_slice(key);
@@ -84,7 +91,7 @@ pub(crate) fn push_key(out: &mut Vec<u8>, key: &[u8]) {
 /// Whether escape sequences may go to stdout: it is a terminal, and `NO_COLOR` is not set.
 pub(crate) fn colours() -> bool {
     let failed = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    io::stdout().is_terminal() && !failed && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
+    is_terminal() && !failed && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
 /// Escapes a line, and formats it in bold if colours are enabled. The result needs [`print_styled`].

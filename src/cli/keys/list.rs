@@ -3,13 +3,15 @@
 use std::ffi::OsString;
 
 use clap::Args;
+use metcd_client::v1::{Fields, Selected};
 use metcd_client::{KeyValue, ListOptions, Range};
+use serde::Serialize;
 use serde_json::json;
 
 use super::kv::table;
 use crate::cli::client::Session;
 use crate::cli::client::args::{PrefixFlag, bytes, warn_of_unmatched_wildcard};
-use crate::cli::io::output::{self, Format, push_key, visible};
+use crate::cli::io::output::{self, Format, push_key, push_visible};
 use crate::cli::{CliError, print_bytes};
 
 /// Keys per request.
@@ -123,18 +125,26 @@ fn count(session: &Session, revision: u64, count: u64) -> Result<(), CliError> {
 }
 
 fn print_plain(kvs: &[KeyValue], values: bool) -> Result<(), CliError> {
-    let mut out = Vec::new();
-    for kv in kvs {
-        if values {
-            out.extend_from_slice(visible(&kv.key, false).as_bytes());
-            out.push(b'\t');
-            out.extend_from_slice(visible(&kv.value, false).as_bytes());
-            out.push(b'\n');
-        } else {
-            push_key(&mut out, &kv.key);
-        }
+    if !values {
+        let mut out = Vec::new();
+        kvs.iter().for_each(|kv| push_key(&mut out, &kv.key));
+        return print_bytes(&out);
     }
-    print_bytes(&out)
+    let mut out = String::new();
+    for kv in kvs {
+        push_visible(&mut out, &kv.key, false);
+        out.push('\t');
+        push_visible(&mut out, &kv.value, false);
+        out.push('\n');
+    }
+    output::print_styled(&out)
+}
+
+#[derive(Serialize)]
+struct ListJson<'a> {
+    revision: u64,
+    count: u64,
+    kvs: Vec<Selected<'a>>,
 }
 
 /// Prints keys that were already fetched.
@@ -143,14 +153,10 @@ pub(crate) fn print_all(session: &Session, values: bool, revision: u64, count: u
         Format::Plain => print_plain(all, values),
         Format::Table => table(all),
         Format::Json => {
-            let mut kvs = serde_json::to_value(all).map_err(CliError::failed)?;
-            if !values {
-                // Omit the field, so that it is not mistaken for an empty value.
-                for kv in kvs.as_array_mut().into_iter().flatten() {
-                    kv.as_object_mut().map(|kv| kv.shift_remove("value"));
-                }
-            }
-            output::json(&json!({"revision": revision, "count": count, "kvs": kvs}))
+            // An omitted value must not be mistaken for an empty value.
+            let fields = if values { Fields::All } else { Fields::WithoutValue };
+            let kvs = all.iter().map(|kv| Selected(kv, fields)).collect();
+            output::json(&ListJson { revision, count, kvs })
         }
     }
 }

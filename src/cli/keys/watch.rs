@@ -1,6 +1,7 @@
 //! `metcd watch`.
 
 mod batch;
+mod show;
 
 use std::ffi::OsString;
 use std::pin::{Pin, pin};
@@ -10,15 +11,13 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use metcd_client::Range;
 use metcd_client::watch::{Event, EventKind, Message, Watch, WatchOptions};
-use serde_json::{Value, json};
 
 use super::initial::Initial;
-use super::kv::shortened;
+use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix, warn_of_wildcard};
-use crate::cli::io::output::{self, Format, visible};
+use crate::cli::io::output;
 use crate::cli::io::process::{Running, spawn};
-use crate::cli::{CliError, print};
 
 /// `metcd watch`
 #[derive(Debug, Args)]
@@ -80,13 +79,7 @@ impl WatchArgs {
 /// Runs the watch. With a command, `stop` interrupts the watch and the child process. Otherwise `stop` is not polled, and signals keep
 /// their default action.
 pub(crate) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<Output = u8>) -> Result<(), CliError> {
-    let mut stop = pin!(async {
-        if args.runs_a_command() {
-            stop.await
-        } else {
-            std::future::pending().await
-        }
-    });
+    let mut stop = pin!(stop);
     let keys = args.prefix.or_key(args.key.as_ref())?;
     let (Keys::One(typed) | Keys::Prefix(typed)) = keys;
     warn_of_wildcard(bytes(typed));
@@ -124,17 +117,13 @@ pub(crate) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
     if args.batch {
         return batch::run(&args.command, changes, stop).await;
     }
-    let (mut runs, mut failed) = (0, 0);
-    if session.format == Format::Table && !args.runs_a_command() {
-        head(args.prev)?;
+    if !args.runs_a_command() {
+        return show::run(session.format, args.prev, changes).await;
     }
+    let (mut runs, mut failed) = (0, 0);
     while let Some((revision, events)) = unless_stopped(stop.as_mut(), changes.next()).await?? {
-        if args.runs_a_command() {
-            runs += events.len() as u64;
-            failed += run_for_each(&args.command, revision, &events, stop.as_mut()).await?;
-        } else {
-            show(session.format, revision, &events)?;
-        }
+        runs += events.len() as u64;
+        failed += run_for_each(&args.command, revision, &events, stop.as_mut()).await?;
     }
     verdict(failed, runs, "changes")
 }
@@ -193,74 +182,6 @@ impl Changes {
         }
         Ok(None)
     }
-}
-
-/// Fixed column widths of the streamed table: revision, event, key, value, previous value.
-const WIDTHS: [usize; 5] = [10, 6, 24, 24, 0];
-
-fn head(prev: bool) -> Result<(), CliError> {
-    let names = ["REVISION", "EVENT", "KEY", "VALUE", "PREVIOUS"].map(str::to_owned);
-    let shown = names.get(..if prev { 5 } else { 4 }).unwrap_or_default();
-    output::print_styled(&format!("{}\n", output::bold(&output::aligned(shown, &WIDTHS))))
-}
-
-/// Prints the events of one revision: one line in JSON, otherwise one line per event.
-fn show(format: Format, revision: u64, events: &[Event]) -> Result<(), CliError> {
-    let lines: String = match format {
-        Format::Json => {
-            let events: Vec<Value> = events.iter().map(event_json).collect();
-            return output::json(&json!({"revision": revision, "events": events}));
-        }
-        Format::Plain => events.iter().map(|event| format!("{}\n", plain(revision, event))).collect(),
-        Format::Table => events
-            .iter()
-            .map(|event| format!("{}\n", output::aligned(&cells(revision, event), &WIDTHS)))
-            .collect(),
-    };
-    print(&lines)
-}
-
-/// `put KEY VALUE` or `delete KEY`.
-fn plain(revision: u64, event: &Event) -> String {
-    let key = visible(&event.kv.key, false);
-    let mut line = match event.kind {
-        EventKind::Put => format!("{revision}\tput\t{key}\t{}", visible(&event.kv.value, false)),
-        EventKind::Delete => format!("{revision}\tdelete\t{key}"),
-    };
-    if let Some(prev) = &event.prev {
-        line.push_str(&format!("\twas\t{}", visible(&prev.value, false)));
-    }
-    line
-}
-
-fn cells(revision: u64, event: &Event) -> [String; 5] {
-    let value = match event.kind {
-        EventKind::Put => shortened(&event.kv.value),
-        EventKind::Delete => "-".to_owned(),
-    };
-    [
-        revision.to_string(),
-        event.kind.name().to_owned(),
-        visible(&event.kv.key, false),
-        value,
-        event.prev.as_ref().map_or_else(String::new, |prev| shortened(&prev.value)),
-    ]
-}
-
-fn event_json(event: &Event) -> Value {
-    let mut kv = serde_json::to_value(&event.kv).unwrap_or_default();
-    if event.kind == EventKind::Delete
-        && let Some(kv) = kv.as_object_mut()
-    {
-        for absent in ["value", "create_revision", "version"] {
-            kv.shift_remove(absent);
-        }
-    }
-    let mut described = json!({"type": event.kind, "kv": kv});
-    if let Some(prev) = &event.prev {
-        described["prev"] = serde_json::to_value(prev).unwrap_or_default();
-    }
-    described
 }
 
 /// Runs the command for each event. Returns the number of failures.

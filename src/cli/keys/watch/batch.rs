@@ -9,7 +9,8 @@ use futures_util::{Stream, StreamExt as _, stream};
 use metcd_client::watch::Event;
 use tokio::time::{Instant, timeout};
 
-use super::{Changes, event_json, succeeds, unless_stopped, verdict};
+use super::show::EventJson;
+use super::{Changes, succeeds, unless_stopped, verdict};
 use crate::cli::CliError;
 use crate::cli::io::process::spawn;
 
@@ -40,7 +41,9 @@ impl Batch {
             Ok(Some((revision, events))) => {
                 self.revision = revision;
                 for event in events {
-                    self.lines.extend_from_slice(format!("{}\n", event_json(&event)).as_bytes());
+                    // Writing an event to a vector cannot fail.
+                    let _ = serde_json::to_writer(&mut self.lines, &EventJson::of(&event));
+                    self.lines.push(b'\n');
                 }
             }
             end => self.end = Some(end.map(drop)),

@@ -23,6 +23,7 @@ mod sync;
 mod usage;
 mod wal;
 
+use std::cell::LazyCell;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -129,8 +130,11 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if let Some(args) = etcd::arguments(&args) {
         serve::end_process(report(etcd::run(args)));
     }
-    let command = command();
-    let parsed = usage::read(&command, &args).and_then(|matches| Cli::from_arg_matches(&matches));
+    // The layout takes most of the time of a short command, and only the help and errors need it.
+    let command: LazyCell<clap::Command> = LazyCell::new(command);
+    let read = |command| usage::Reader::new(command).read(&args);
+    let matches = read(bare_command()).or_else(|_| read(command.clone()));
+    let parsed = matches.and_then(|matches| Cli::from_arg_matches(&matches));
     let served = matches!(&parsed, Ok(cli) if matches!(cli.command, Command::Serve(_) | Command::Witness(_)));
     let result = match parsed {
         Ok(mut cli) => {
@@ -158,8 +162,13 @@ fn report(result: Result<(), CliError>) -> u8 {
     result.inspect_err(CliError::say).map_or_else(|error| error.exit_code(), |()| 0)
 }
 
+fn bare_command() -> clap::Command {
+    io::paths::expand_homes(Cli::command())
+}
+
+/// Returns the command with the layout of its help.
 fn command() -> clap::Command {
-    usage::help::arrange(io::paths::expand_homes(Cli::command()))
+    usage::help::arrange(bare_command())
 }
 
 fn run(cli: &Cli) -> Result<(), CliError> {
@@ -311,7 +320,7 @@ mod tests {
         assert!(found.len() > 70, "{found:?}");
         for (path, words) in found {
             let words: Vec<OsString> = words.iter().map(OsString::from).collect();
-            let parsed = usage::read(&command(), &words);
+            let parsed = usage::Reader::new(bare_command()).read(&words);
             let why = parsed.err().map(|error| error.to_string());
             assert_eq!(why, None, "the help of{path}: {words:?}");
         }

@@ -23,6 +23,19 @@ fn piped_script_is_executed_line_by_line() {
 }
 
 #[test]
+fn a_line_does_not_wait_for_the_rest_of_the_next_line() {
+    let server = Server::start();
+    let mut shell = Running::spawn(server.command().arg("shell").stdin(Stdio::piped()).stdout(Stdio::null()));
+    let mut keyboard = shell.0.stdin.take().unwrap();
+    keyboard.write_all(b"set a 1\nset b 2\nset c").unwrap();
+    until("both lines are executed", || server.metcd(&["get", "b"]).code == 0);
+    keyboard.write_all(b" 3").unwrap();
+    drop(keyboard);
+    assert_eq!(shell.end().code(), Some(0));
+    assert_eq!(server.ok(&["ls", "--values"]), "a\t1\nb\t2\nc\t3\n");
+}
+
+#[test]
 fn invalid_utf8_skips_one_line_and_member_commands_work() {
     let server = Server::start();
     let done = server.metcd_with(

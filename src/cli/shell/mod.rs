@@ -26,9 +26,10 @@ use metcd_client::text::{InvalidText, TextReader};
 use super::admin::{member, ops};
 use super::client::args::duration;
 use super::client::{CLIENT_OPTIONS, ClientArgs, Session, runtime};
-use super::io::output::Format;
+use super::io::output::{self, Format};
 use super::io::process::{ctrl_c, interrupted};
 use super::keys::{kv, lease, list, txn, watch};
+use super::usage::Reader;
 use super::{CliError, print, usage};
 
 const PROMPT: &str = "metcd> ";
@@ -195,6 +196,7 @@ fn run_interactive(session: &Session, runtime: &Rc<Runtime>) -> Result<(), CliEr
         // The file does not exist on first use.
         let _ = editor.load_history(history);
     }
+    let mut reader = Reader::new(command());
     loop {
         let line = match editor.readline(PROMPT) {
             Ok(line) => line,
@@ -208,7 +210,7 @@ fn run_interactive(session: &Session, runtime: &Rc<Runtime>) -> Result<(), CliEr
         // The shell works without a history.
         let _ = editor.add_history_entry(line.as_str());
         // Ctrl-C interrupts only the command.
-        match execute(session, runtime, &line, ctrl_c()) {
+        match execute(session, runtime, &mut reader, &line, ctrl_c()) {
             Ok(Next::Line) => {}
             Ok(Next::Exit) => break,
             Err(error) => error.say_in_steps(),
@@ -224,18 +226,32 @@ fn run_interactive(session: &Session, runtime: &Rc<Runtime>) -> Result<(), CliEr
 /// stops the script while it waits for input.
 fn run_script(session: &Session, runtime: &Runtime) -> Result<(), CliError> {
     let mut first = None;
-    let mut lines = read_ahead();
+    let mut reader = Reader::new(command());
+    let (mut chunks, mut lines) = (read_ahead(), Vec::new().into_iter());
     let mut stop = pin!(interrupted());
     loop {
         let next = runtime.block_on(async {
+            let line = async {
+                if lines.as_slice().is_empty() {
+                    lines = chunks.recv().await?.into_iter();
+                }
+                lines.next()
+            };
             tokio::select! {
-                line = lines.recv() => Ok(line),
+                biased;
                 signal = &mut stop => Err(CliError::Interrupted(signal)),
+                line = line => Ok(line),
             }
         });
         let Some(line) = next? else { break };
         let done = match line {
-            Ok(line) => execute(session, runtime, line.strip_suffix('\n').unwrap_or(&line), stop.as_mut()),
+            Ok(line) => execute(
+                session,
+                runtime,
+                &mut reader,
+                line.strip_suffix('\n').unwrap_or(&line),
+                stop.as_mut(),
+            ),
             Err(error) => match InvalidText::of(&error) {
                 Some(InvalidText { line, fault, .. }) => Err(CliError::Usage(format!(
                     "line {line} is {fault} and was skipped: save the script as UTF-8, and write raw bytes like \\xff in double quotes"
@@ -257,14 +273,16 @@ fn run_script(session: &Session, runtime: &Runtime) -> Result<(), CliError> {
     first.map_or(Ok(()), |code| Err(CliError::Reported(code)))
 }
 
-/// Reads lines of standard input in a thread, which blocks while one line is queued.
-fn read_ahead() -> mpsc::Receiver<io::Result<String>> {
+/// Reads standard input in a thread, which blocks while one chunk is queued. A chunk has the complete lines of one read.
+fn read_ahead() -> mpsc::Receiver<Vec<io::Result<String>>> {
     let (line_tx, line_rx) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut input = BufReader::new(TextReader::new(io::stdin().lock()));
+        let mut chunk = Vec::new();
         while let Some(line) = read_line(&mut input).transpose() {
+            chunk.push(line);
             // The receiver is dropped after `exit`.
-            if line_tx.blocking_send(line).is_err() {
+            if !input.buffer().contains(&b'\n') && line_tx.blocking_send(std::mem::take(&mut chunk)).is_err() {
                 break;
             }
         }
@@ -284,8 +302,14 @@ fn read_line(input: &mut impl io::BufRead) -> io::Result<Option<String>> {
 }
 
 /// Executes a line. `stop` interrupts the command.
-fn execute(session: &Session, runtime: &Runtime, line: &str, stop: impl Future<Output = u8>) -> Result<Next, CliError> {
-    let (session, command) = match parse(line)? {
+fn execute(
+    session: &Session,
+    runtime: &Runtime,
+    reader: &mut Reader,
+    line: &str,
+    stop: impl Future<Output = u8>,
+) -> Result<Next, CliError> {
+    let (session, command) = match parse(reader, line)? {
         Parsed::Nothing => return Ok(Next::Line),
         Parsed::Help(text) => return print(&text).map(|()| Next::Line),
         Parsed::Line(ShellLine {
@@ -304,13 +328,12 @@ enum Parsed {
     Line(ShellLine),
 }
 
-fn parse(line: &str) -> Result<Parsed, CliError> {
+fn parse(reader: &mut Reader, line: &str) -> Result<Parsed, CliError> {
     let words = words::split(line).map_err(CliError::Usage)?;
     if words.is_empty() {
         return Ok(Parsed::Nothing);
     }
-    let command = command();
-    let parsed = usage::read(&command, &words).and_then(|matches| ShellLine::from_arg_matches(&matches));
+    let parsed = reader.read(&words).and_then(|matches| ShellLine::from_arg_matches(&matches));
     match parsed {
         Ok(mut line) => {
             if let ShellCommand::Set(put) = &mut line.command {
@@ -322,7 +345,7 @@ fn parse(line: &str) -> Result<Parsed, CliError> {
         Err(_) if words.iter().any(|word| word.as_encoded_bytes().starts_with(b"--endpoints")) => Err(CliError::usage(
             "endpoints cannot be changed in the shell: exit and start it with --endpoints URL",
         )),
-        Err(error) => usage::explain(error, &command, &words).map(|()| Parsed::Nothing),
+        Err(error) => usage::explain(error, &reader.command, &words).map(|()| Parsed::Nothing),
     }
 }
 
@@ -371,7 +394,7 @@ async fn dispatch(session: &Session, command: &ShellCommand) -> Result<(), CliEr
 /// Terminates a raw value in a pipe with a newline, to separate it from the output of the next command.
 fn end_line(session: &Session) -> Result<(), CliError> {
     match session.format {
-        Format::Plain if !io::stdout().is_terminal() => print("\n"),
+        Format::Plain if !output::is_terminal() => print("\n"),
         Format::Plain | Format::Json | Format::Table => Ok(()),
     }
 }
@@ -402,6 +425,31 @@ mod tests {
     }
 
     #[test]
+    fn a_line_does_not_affect_the_next() {
+        let lines = [
+            "get a -o json",
+            "get a",
+            "get a --since 1",
+            "set a -x",
+            "help get",
+            "get --help",
+            "gte",
+            "member",
+            "ls --count",
+        ];
+        let outcome = |reader: &mut Reader, line| match parse(reader, line) {
+            Ok(Parsed::Line(line)) => format!("{line:?}"),
+            Ok(Parsed::Help(text)) => text,
+            Ok(Parsed::Nothing) => String::new(),
+            Err(error) => error.to_string(),
+        };
+        let mut shared = Reader::new(command());
+        for line in lines.into_iter().chain(lines) {
+            assert_eq!(outcome(&mut shared, line), outcome(&mut Reader::new(command()), line));
+        }
+    }
+
+    #[test]
     fn help_names_every_command() {
         let error = command().try_get_matches_from(["help"]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::DisplayHelp);
@@ -428,7 +476,7 @@ mod tests {
         assert!(found.len() > 15 && found.contains(&"set greeting hello".to_owned()), "{found:?}");
         for line in found {
             let words = words::split(&line).unwrap();
-            let parsed = usage::read(&command(), &words);
+            let parsed = Reader::new(command()).read(&words);
             assert!(parsed.is_ok(), "{line}: {}", parsed.err().unwrap());
         }
     }

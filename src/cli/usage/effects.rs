@@ -127,7 +127,7 @@ mod tests {
     /// Returns the number of warnings.
     fn read(root: &Command, line: &str) -> Result<usize, ErrorKind> {
         let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-        let checked = super::super::checked(root, &words);
+        let checked = super::super::Reader::new(root.clone()).checked(&words);
         checked.map(|(_, warnings)| warnings.len()).map_err(|error| error.kind())
     }
 
@@ -167,6 +167,15 @@ mod tests {
             .into_iter()
             .fold(path.to_owned(), |line, argument| format!("{line} {}", typed(argument)));
         let mut combinations = 0;
+        // A line without flags gets no further check.
+        for positional in optional.iter().filter(|argument| argument.is_positional()) {
+            let line = format!("metcd {base} {}", typed(positional));
+            let mut commands = [root.clone(), without_conflicts(root.clone())];
+            let [plain, strict] = commands
+                .each_mut()
+                .map(|root| root.try_get_matches_from_mut(line.split_whitespace()).is_ok());
+            assert_eq!(plain, strict, "{line}");
+        }
         for flag in optional
             .iter()
             .filter(|argument| !argument.is_positional() && !argument.is_global_set())
@@ -200,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_flag_causes_a_warning_only_in_the_modes_that_ignore_it() {
-        let root = crate::cli::command();
+        let root = crate::cli::bare_command();
         for (ignoring, using, flag) in [
             ("ls --count", "ls", "--values"),
             ("ls --count", "ls", "--desc"),
@@ -238,7 +247,7 @@ mod tests {
 
     #[test]
     fn a_flag_is_an_error_if_ignoring_it_gives_a_wrong_result() {
-        let root = crate::cli::command();
+        let root = crate::cli::bare_command();
         let dir = tempfile::tempdir().unwrap();
         let member = dir.path().join("metcd.toml");
         std::fs::write(&member, "[node]\ndata_dir = \"/var/lib/metcd\"").unwrap();

@@ -53,25 +53,43 @@ const CHANGE_DATA: [&str; 18] = [
     "restore",
 ];
 
-/// Parses a command line, and warns of flags without an effect.
-///
-/// # Errors
-/// The command line is invalid, or requests the help or the version.
-pub(super) fn read(command: &clap::Command, args: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
-    let (matches, warnings) = checked(command, args)?;
-    warnings.iter().for_each(|warning| warn(warning));
-    Ok(matches)
+/// A parser for any number of command lines.
+pub(super) struct Reader {
+    pub(super) command: clap::Command,
+    /// See [`effects::without_conflicts`]. The first line with a flag creates it.
+    strict: Option<clap::Command>,
 }
 
-fn checked(command: &clap::Command, args: &[OsString]) -> Result<(clap::ArgMatches, Vec<String>), clap::Error> {
-    let matches = parse(command, args)?;
-    parse(&effects::without_conflicts(command.clone()), args)?;
-    let warnings = effects::check(command, &matches, args)?;
-    Ok((matches, warnings))
+impl Reader {
+    pub(super) fn new(command: clap::Command) -> Reader {
+        Reader { command, strict: None }
+    }
+
+    /// Parses a command line, and warns of flags without an effect.
+    ///
+    /// # Errors
+    /// The command line is invalid, or requests the help or the version.
+    pub(super) fn read(&mut self, args: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
+        let (matches, warnings) = self.checked(args)?;
+        warnings.iter().for_each(|warning| warn(warning));
+        Ok(matches)
+    }
+
+    fn checked(&mut self, args: &[OsString]) -> Result<(clap::ArgMatches, Vec<String>), clap::Error> {
+        let matches = parse(&mut self.command, args)?;
+        // All further rules are about flags.
+        if !args.iter().any(|word| word.as_encoded_bytes().starts_with(b"-")) {
+            return Ok((matches, Vec::new()));
+        }
+        let strict = self.strict.get_or_insert_with(|| effects::without_conflicts(self.command.clone()));
+        parse(strict, args)?;
+        let warnings = effects::check(&self.command, &matches, args)?;
+        Ok((matches, warnings))
+    }
 }
 
-fn parse(command: &clap::Command, args: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
-    let error = match command.clone().try_get_matches_from(args) {
+fn parse(command: &mut clap::Command, args: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
+    let error = match command.try_get_matches_from_mut(args) {
         Ok(matches) => return Ok(matches),
         Err(error) => error,
     };

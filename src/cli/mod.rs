@@ -28,7 +28,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Args as _, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use serde_json::json;
 
@@ -130,10 +130,10 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if let Some(args) = etcd::arguments(&args) {
         serve::end_process(report(etcd::run(args)));
     }
-    // The layout takes most of the time of a short command, and only the help and errors need it.
+    // Only the help and errors need the complete command, which takes longer to build than a request to run.
     let command: LazyCell<clap::Command> = LazyCell::new(command);
     let read = |command| usage::Reader::new(command).read(&args);
-    let matches = read(bare_command()).or_else(|_| read(command.clone()));
+    let matches = read(command_for(&args)).or_else(|_| read(command.clone()));
     let parsed = matches.and_then(|matches| Cli::from_arg_matches(&matches));
     let served = matches!(&parsed, Ok(cli) if matches!(cli.command, Command::Serve(_) | Command::Witness(_)));
     let result = match parsed {
@@ -162,13 +162,18 @@ fn report(result: Result<(), CliError>) -> u8 {
     result.inspect_err(CliError::say).map_or_else(|error| error.exit_code(), |()| 0)
 }
 
-fn bare_command() -> clap::Command {
-    io::paths::expand_homes(Cli::command())
+/// Returns a command with only the subcommands that `args` names. It accepts no line that [`command`] rejects.
+fn command_for(args: &[OsString]) -> clap::Command {
+    let all = Cli::command();
+    let named = all
+        .get_subcommands()
+        .filter(|named| args.iter().any(|word| word == named.get_name()));
+    let root = clap::Command::new("metcd").subcommand_required(true).subcommands(named.cloned());
+    io::paths::expand_homes(client::ClientArgs::augment_args(root))
 }
 
-/// Returns the command with the layout of its help.
 fn command() -> clap::Command {
-    usage::help::arrange(bare_command())
+    usage::help::arrange(io::paths::expand_homes(Cli::command()))
 }
 
 fn run(cli: &Cli) -> Result<(), CliError> {
@@ -320,9 +325,13 @@ mod tests {
         assert!(found.len() > 70, "{found:?}");
         for (path, words) in found {
             let words: Vec<OsString> = words.iter().map(OsString::from).collect();
-            let parsed = usage::Reader::new(bare_command()).read(&words);
-            let why = parsed.err().map(|error| error.to_string());
-            assert_eq!(why, None, "the help of{path}: {words:?}");
+            let [complete, reduced] = [command(), command_for(&words)].map(|command| {
+                let matches = usage::Reader::new(command).read(&words);
+                let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
+                cli.map(|cli| format!("{cli:?}")).map_err(|error| error.to_string())
+            });
+            assert!(complete.is_ok(), "the help of{path}: {words:?}: {complete:?}");
+            assert_eq!(reduced, complete, "{words:?}");
         }
     }
 

@@ -36,6 +36,20 @@ fn a_line_does_not_wait_for_the_rest_of_the_next_line() {
 }
 
 #[test]
+fn signal_stops_an_endless_script_without_requests() {
+    let server = Server::start();
+    let mut shell = Running::spawn(server.command().arg("shell").stdin(Stdio::piped()).stdout(Stdio::null()));
+    let mut keyboard = shell.0.stdin.take().unwrap();
+    keyboard.write_all(b"set a 1\n").unwrap();
+    let comments = "#\n".repeat(10_000);
+    let writer = std::thread::spawn(move || while keyboard.write_all(comments.as_bytes()).is_ok() {});
+    until("the first line is executed", || server.metcd(&["get", "a"]).code == 0);
+    shell.signal("TERM");
+    assert_eq!(shell.end().code(), Some(143));
+    writer.join().unwrap();
+}
+
+#[test]
 fn invalid_utf8_skips_one_line_and_member_commands_work() {
     let server = Server::start();
     let done = server.metcd_with(

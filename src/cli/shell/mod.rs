@@ -233,6 +233,8 @@ fn run_script(session: &Session, runtime: &Runtime) -> Result<(), CliError> {
         let next = runtime.block_on(async {
             let line = async {
                 if lines.as_slice().is_empty() {
+                    // The runtime receives a signal only while it waits, and lines such as comments never do.
+                    tokio::task::yield_now().await;
                     lines = chunks.recv().await?.into_iter();
                 }
                 lines.next()

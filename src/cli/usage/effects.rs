@@ -127,8 +127,12 @@ mod tests {
     /// Returns the number of warnings.
     fn read(root: &Command, line: &str) -> Result<usize, ErrorKind> {
         let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-        let checked = super::super::Reader::new(root.clone()).checked(&words);
-        checked.map(|(_, warnings)| warnings.len()).map_err(|error| error.kind())
+        let [complete, reduced] = [root.clone(), crate::cli::command_for(&words)].map(|command| {
+            let checked = super::super::Reader::new(command).checked(&words);
+            checked.map(|(_, warnings)| warnings.len()).map_err(|error| error.kind())
+        });
+        assert_eq!(reduced, complete, "{line}");
+        complete
     }
 
     /// Returns the words of an argument with a valid value.
@@ -209,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_flag_causes_a_warning_only_in_the_modes_that_ignore_it() {
-        let root = crate::cli::bare_command();
+        let root = crate::cli::command();
         for (ignoring, using, flag) in [
             ("ls --count", "ls", "--values"),
             ("ls --count", "ls", "--desc"),
@@ -247,7 +251,7 @@ mod tests {
 
     #[test]
     fn a_flag_is_an_error_if_ignoring_it_gives_a_wrong_result() {
-        let root = crate::cli::bare_command();
+        let root = crate::cli::command();
         let dir = tempfile::tempdir().unwrap();
         let member = dir.path().join("metcd.toml");
         std::fs::write(&member, "[node]\ndata_dir = \"/var/lib/metcd\"").unwrap();

@@ -328,7 +328,9 @@ mod tests {
             let [complete, reduced] = [command(), command_for(&words)].map(|command| {
                 let matches = usage::Reader::new(command).read(&words);
                 let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
-                cli.map(|cli| format!("{cli:?}")).map_err(|error| error.to_string())
+                // A relative time has other digits in each parse.
+                cli.map(|cli| format!("{cli:?}").replace(char::is_numeric, ""))
+                    .map_err(|error| error.to_string())
             });
             assert!(complete.is_ok(), "the help of{path}: {words:?}: {complete:?}");
             assert_eq!(reduced, complete, "{words:?}");

@@ -127,8 +127,12 @@ mod tests {
     /// Returns the number of warnings.
     fn read(root: &Command, line: &str) -> Result<usize, ErrorKind> {
         let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-        let checked = super::super::checked(root, &words);
-        checked.map(|(_, warnings)| warnings.len()).map_err(|error| error.kind())
+        let [complete, reduced] = [root.clone(), crate::cli::command_for(&words)].map(|command| {
+            let checked = super::super::Reader::new(command).checked(&words);
+            checked.map(|(_, warnings)| warnings.len()).map_err(|error| error.kind())
+        });
+        assert_eq!(reduced, complete, "{line}");
+        complete
     }
 
     /// Returns the words of an argument with a valid value.
@@ -167,6 +171,15 @@ mod tests {
             .into_iter()
             .fold(path.to_owned(), |line, argument| format!("{line} {}", typed(argument)));
         let mut combinations = 0;
+        // A line without flags gets no further check.
+        for positional in optional.iter().filter(|argument| argument.is_positional()) {
+            let line = format!("metcd {base} {}", typed(positional));
+            let mut commands = [root.clone(), without_conflicts(root.clone())];
+            let [plain, strict] = commands
+                .each_mut()
+                .map(|root| root.try_get_matches_from_mut(line.split_whitespace()).is_ok());
+            assert_eq!(plain, strict, "{line}");
+        }
         for flag in optional
             .iter()
             .filter(|argument| !argument.is_positional() && !argument.is_global_set())

@@ -414,6 +414,25 @@ fn a_revert_restores_the_state_before_several_changes_of_a_key() {
 }
 
 #[test]
+fn a_permission_on_one_key_does_not_hide_its_several_changes_from_a_revert() {
+    let server = Server::start();
+    prepare(&server, &["put app/a 1", "role add key", "role grant key readwrite app/a"]);
+    prepare(&server, &["role add all", "role grant all readwrite --prefix app/"]);
+    prepare(&server, &["role add same", "role grant same readwrite app/a"]);
+    prepare(
+        &server,
+        &["user add one --role key", "user add both --role all --role key --role same"],
+    );
+    let [one, both] = ["one", "both"].map(|user| line(&server, &format!("token new {user}")).text());
+    let then = json!([{"txn": {"then": [{"delete": {"key": "app/a"}}]}}, {"txn": {"then": [{"put": {"key": "app/a", "value": "2"}}]}}]);
+    prepare(&server, &[&format!("txn {}", json!({"then": then})), "auth enable"]);
+    let by = |token: &str, words: &str| run(server.command().env("METCD_TOKEN", token.trim()).args(words.split(' ')), b"");
+    by(&one, "revert 3").reports(1, &["several times", "nothing was written"]);
+    by(&both, "revert 3").reports(0, &[]);
+    assert_eq!(by(&both, "get app/a").text().trim(), "1");
+}
+
+#[test]
 fn a_revert_treats_leases_like_a_restore() {
     let server = Server::start();
     prepare(

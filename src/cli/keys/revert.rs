@@ -125,7 +125,8 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
         if let Some((first, last)) = by_key.keys().next().zip(by_key.keys().next_back()) {
             used.push(keys_between(first, last));
         }
-        // Permissions can overlap.
+        // Permissions can overlap, and the history of a single key has only its last event of a revision.
+        by_key.retain(|key, found| events.get(key).is_none_or(|known: &Vec<_>| known.len() < found.len()));
         events.extend(by_key);
     }
     // A compaction removes the previous versions from the events without an error, so this read follows them.
@@ -151,7 +152,8 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
             .map_err(|error| not_covered(revision, error))?;
         if total != Some(events.values().map(|events| events.len() as u64).sum()) {
             return Err(CliError::Failed(format!(
-                "permission denied: revision {revision} has also changed keys that this user cannot read, so nothing was written"
+                "permission denied: revision {revision} has also changed keys that this user cannot read, or has changed a key \
+                 several times, so nothing was written: revert it with a permission on the prefix of all its keys"
             )));
         }
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use metcd_client::{Condition, GetOptions, KeyValue, ListOptions, PutOptions, Range, Waited};
+use metcd_client::{Condition, KeyValue, ListOptions, PutOptions, Range, Waited};
 use metcd_server::config::MAX_VALUE_BYTES;
 use metcd_server::config::units::format_duration;
 use rustix::fs::FileType;
@@ -14,6 +14,7 @@ use rustix::fs::FileType;
 use super::list::{list, print_all};
 use super::missing::{self, Lookup};
 use super::{consent, delete_batches, undo};
+use crate::cli::changes::compare::get_at;
 use crate::cli::client::Session;
 use crate::cli::client::args::{
     Keys, PrefixFlag, bytes, duration, key, lease_id, prefix, read_input, warn_of_unmatched_wildcard, wildcard_hint,
@@ -239,13 +240,7 @@ pub(crate) async fn get(session: &Session, args: &GetArgs) -> Result<(), CliErro
                 return Err(CliError::NotMet(format!("the key did not change before --wait expired{hint}")));
             }
         },
-        None => {
-            let options = GetOptions {
-                revision: args.revision,
-                min_revision: None,
-            };
-            session.client.get_with(key, &options).await?
-        }
+        None => session.client.get_with(key, &get_at(args.revision)).await?,
     };
     let Some(kv) = found else {
         return Err(no_such_key(session, key, args.revision).await);

@@ -118,7 +118,7 @@ const HTTP1_CHUNK: usize = 128 * 1024;
 pub(super) fn limit_response(activity: &Arc<Activity>, write_timeout: Duration, charge: Option<&Charge>) {
     let eviction = charge.map(Charge::eviction);
     if activity.http2.is_set() {
-        return stream::report_headers(stream::Limits {
+        return stream::report_limits(stream::Limits {
             write_timeout,
             activity: activity.clone(),
             eviction,

@@ -29,7 +29,7 @@ pub(super) struct Limits {
 /// Progress that a response reports to the [`Stream`] that polls it.
 #[derive(Default)]
 struct Progress {
-    /// Set once when the response headers are ready.
+    /// Set when the response headers are ready, and again if the body gets a charge later.
     begun: Cell<Option<Limits>>,
     /// Whether the body returned data, if it was polled.
     had_data: Cell<Option<bool>>,
@@ -39,8 +39,8 @@ tokio::task_local! {
     static PROGRESS: Progress;
 }
 
-/// Reports the response headers. Has no effect for HTTP/1, which uses the connection's timeout.
-pub(super) fn report_headers(limits: Limits) {
+/// Reports the limits of the response. Has no effect for HTTP/1, which uses the connection's timeout.
+pub(super) fn report_limits(limits: Limits) {
     let _ = PROGRESS.try_with(|progress| progress.begun.set(Some(limits)));
 }
 

@@ -231,7 +231,7 @@ fn encode_node(metrics: &MemberMetrics, encoder: &mut DescriptorEncoder<'_>) -> 
         ),
         (
             "wal_sync_duration_seconds",
-            "Latency of syncs of the write-ahead log (includes the write for raft-engine and RocksDB)",
+            "Latency of syncs of the write-ahead log (includes a write that waits for the disk)",
             &metrics.wal_syncs,
         ),
         (

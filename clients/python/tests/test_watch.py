@@ -65,6 +65,14 @@ def test_close_discards_received_events(db: metcd.Client, p: str, closes_client:
         next(events)
 
 
+async def test_closed_asyncio_client_ends_its_watch(db: metcd.Client, adb: metcd.AsyncClient, p: str) -> None:
+    async with adb.watch(p, from_revision=past_revisions(db, p, 3)[0]) as events:
+        await events.next()
+        await adb.aclose()
+        with pytest.raises(metcd.Closed):
+            await events.next(PATIENCE)
+
+
 async def test_busy_reader_lets_other_tasks_run(db: metcd.Client, adb: metcd.AsyncClient, p: str) -> None:
     revisions = past_revisions(db, p, 5)
     async with adb.watch(p, from_revision=revisions[0]) as events:

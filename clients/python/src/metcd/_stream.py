@@ -138,6 +138,8 @@ class AsyncFeed(Generic[T]):
         if self._items and time.monotonic() > self._turn_ends_at:
             await asyncio.sleep(0)
             self._turn_ends_at = time.monotonic() + _TURN
+        self._transport.check_open()
+        # A received item needs no timer.
         try:
             return self._items.popleft()
         except IndexError:

@@ -402,9 +402,12 @@ class Transport:
         if not scope.expired():
             scope.reschedule(0)
 
-    def _open(self, member: Member) -> Connections:
+    def check_open(self) -> None:
         if self._closed:
             raise Closed("the client is closed")
+
+    def _open(self, member: Member) -> Connections:
+        self.check_open()
         self._loop = self._loop or asyncio.get_running_loop()
         if self._loop is not asyncio.get_running_loop():
             raise RuntimeError("this AsyncClient belongs to another event loop: create one client per loop")

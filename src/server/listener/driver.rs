@@ -44,7 +44,9 @@ pub(super) async fn drive<C: GracefulConnection<Error: Debug>>(
         if activity.http2.is_set() {
             // Each response has its own task, which wakes this one. All ready tasks run first, so that they share one write.
             // Without such a task, the yield would only wake another worker thread.
-            if !activity.is_waiting() {
+            if activity.is_waiting() {
+                others.cancel();
+            } else {
                 ready!(others.poll(cx));
             }
             polled = poll_with_one_write(connection.as_mut(), activity, cx);

@@ -49,6 +49,11 @@ impl Others {
         self.is_waiting = false;
         Poll::Ready(())
     }
+
+    /// Abandons the current wait, so that its end does not satisfy the next one.
+    pub(super) fn cancel(&mut self) {
+        self.is_waiting = false;
+    }
 }
 
 #[cfg(test)]
@@ -78,5 +83,14 @@ mod tests {
         assert_eq!(seen, (0..10).collect::<Vec<_>>());
         // It also resolves without other tasks.
         poll_fn(|cx| others.poll(cx)).await;
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_wait_does_not_end_the_next_one() {
+        let (mut others, mut cx) = (Others::default(), Context::from_waker(Waker::noop()));
+        assert!(others.poll(&mut cx).is_pending());
+        others.cancel();
+        yield_now().await;
+        assert!(others.poll(&mut cx).is_pending());
     }
 }

@@ -8,6 +8,7 @@ Only the command line has an import and a sync, so the other interfaces send equ
 import base64
 import json
 import os
+import random
 import re
 import resource
 import shlex
@@ -31,9 +32,9 @@ DRIVER = Path(__file__).with_name("interfaces_driver.py")
 LANGUAGES = {"curl": "C", "cli": "Rust", "rust": "Rust", "python": "Python", "asyncio": "Python", "etcdctl": "Go"}
 # The default limit of the operations in a transaction, in both servers.
 BATCH = 128
-# A cell reports the median of this many runs. It has fewer runs once they have used ENOUGH_SECONDS of CPU time.
+# A cell reports the median of this many runs. Cells that use more than ENOUGH_SECONDS of CPU time have fewer runs.
 RUNS = 7
-ENOUGH_SECONDS = 0.15
+ENOUGH_SECONDS = 0.7
 TIMEOUT = 300
 Entries = dict[str, str]
 
@@ -321,7 +322,10 @@ def run(job: str, cluster: Cluster, _seconds: int) -> dict[str, float]:
     for number, (label, sizes) in enumerate(inputs.items()):
         tasks = create(cluster, f"{job}{number}/", *sizes)
         task = next(tasks)
-        for interface in [name for name in LANGUAGES if name in task.commands and (name == "etcdctl") == is_etcd]:
+        interfaces = [name for name in LANGUAGES if name in task.commands and (name == "etcdctl") == is_etcd]
+        # Each run leaves its keys and its background work to the next one.
+        random.shuffle(interfaces)
+        for interface in interfaces:
             times: list[float] = []
             while len(times) < RUNS and sum(times) < ENOUGH_SECONDS:
                 seconds, output = execute(cluster, task.commands[interface])
@@ -351,7 +355,7 @@ def report(name: str, results: dict[str, list[dict[str, float]]]) -> None:
     }
     medians = {cell: statistics.median(values) for cell, values in cells.items()}
     for label in JOBS[name.removeprefix("interfaces-")][1]:
-        for (who, of_input, interface), values in cells.items():
+        for (who, of_input, interface), values in sorted(cells.items()):
             if of_input != label:
                 continue
             median = medians[who, label, interface]

@@ -45,12 +45,8 @@ pub fn push_visible(out: &mut String, mut bytes: &[u8], keep_lines: bool) {
 
 /// Splits after the leading bytes that are printable ASCII, or that are not.
 fn split_run(bytes: &[u8], is_printable: bool) -> (&[u8], &[u8]) {
-    // At the optimization level of this crate, an iterator costs a call for each byte.
-    let mut length = 0;
-    while length < bytes.len() && matches!(bytes[length], b' '..=b'~') == is_printable {
-        length += 1;
-    }
-    bytes.split_at(length)
+    let end = bytes.iter().position(|byte| matches!(byte, b' '..=b'~') != is_printable);
+    bytes.split_at(end.unwrap_or(bytes.len()))
 }
 
 /// Escapes the unsafe characters that a JSON encoder leaves in strings. The value of the document is unchanged.

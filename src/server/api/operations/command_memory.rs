@@ -286,7 +286,8 @@ mod tests {
             .apply(&[entry_of(2, 1, (1..=10).map(|seq| put_of(format!("{seq}"))))])
             .unwrap();
         let (reader, span) = (state.reader(), KeySpan::prefix(b""));
-        let gets = vec![Arc::new(RangeQuery::of(span.clone())); 100];
+        let get = Arc::new(RangeQuery::of(span.clone()));
+        let gets = vec![get; 100];
         assert_eq!(up_to_key_limit(&reader, &gets, 30).len(), 3);
 
         let delete = TxnOp {

@@ -456,6 +456,7 @@ fn response_bodies_match_the_document() {
         "Impairment.seconds",
         "Impairment.stalled",
         "Member.impairment",
+        "Problem.client_url",
         "Problem.health",
         "Member.witness",
         "Problem.reason",

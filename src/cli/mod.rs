@@ -7,8 +7,10 @@ mod admin;
 mod backup;
 mod bench;
 mod cert;
+mod changes;
 mod client;
 mod config;
+mod directory;
 mod error;
 pub(crate) mod etcd;
 mod export;
@@ -17,14 +19,16 @@ mod io;
 mod keys;
 mod serve;
 mod shell;
+mod sync;
 mod usage;
 mod wal;
 
+use std::cell::LazyCell;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Args as _, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use serde_json::json;
 
@@ -126,8 +130,11 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if let Some(args) = etcd::arguments(&args) {
         serve::end_process(report(etcd::run(args)));
     }
-    let command = command();
-    let parsed = usage::read(&command, &args).and_then(|matches| Cli::from_arg_matches(&matches));
+    // Only the help and errors need the complete command, which takes longer to build than a request to run.
+    let command: LazyCell<clap::Command> = LazyCell::new(command);
+    let read = |command| usage::Reader::new(command).read(&args);
+    let matches = read(command_for(&args)).or_else(|_| read(command.clone()));
+    let parsed = matches.and_then(|matches| Cli::from_arg_matches(&matches));
     let served = matches!(&parsed, Ok(cli) if matches!(cli.command, Command::Serve(_) | Command::Witness(_)));
     let result = match parsed {
         Ok(mut cli) => {
@@ -153,6 +160,16 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Prints the error, if any, and returns the exit code.
 fn report(result: Result<(), CliError>) -> u8 {
     result.inspect_err(CliError::say).map_or_else(|error| error.exit_code(), |()| 0)
+}
+
+/// Returns a command with only the subcommands that `args` names. It accepts no line that [`command`] rejects.
+fn command_for(args: &[OsString]) -> clap::Command {
+    let all = Cli::command();
+    let named = all
+        .get_subcommands()
+        .filter(|named| args.iter().any(|word| word == named.get_name()));
+    let root = clap::Command::new("metcd").subcommand_required(true).subcommands(named.cloned());
+    io::paths::expand_homes(client::ClientArgs::augment_args(root))
 }
 
 fn command() -> clap::Command {
@@ -308,9 +325,15 @@ mod tests {
         assert!(found.len() > 70, "{found:?}");
         for (path, words) in found {
             let words: Vec<OsString> = words.iter().map(OsString::from).collect();
-            let parsed = usage::read(&command(), &words);
-            let why = parsed.err().map(|error| error.to_string());
-            assert_eq!(why, None, "the help of{path}: {words:?}");
+            let [complete, reduced] = [command(), command_for(&words)].map(|command| {
+                let matches = usage::Reader::new(command).read(&words);
+                let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
+                // A relative time has other digits in each parse.
+                cli.map(|cli| format!("{cli:?}").replace(char::is_numeric, ""))
+                    .map_err(|error| error.to_string())
+            });
+            assert!(complete.is_ok(), "the help of{path}: {words:?}: {complete:?}");
+            assert_eq!(reduced, complete, "{words:?}");
         }
     }
 

@@ -9,9 +9,11 @@ use futures_util::future::try_join_all;
 use metcd_client::{Client, ClientError, Compare, CompareOp, KeyValue, Txn};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::batch::{Batch, Change};
-use super::preview::CONCURRENT_READS;
+use crate::cli::changes::batch::{Batch, Change};
+use crate::cli::changes::compare::read_keys;
 use crate::cli::client::Session;
+
+const CONCURRENT_READS: usize = 16;
 
 /// The state of one pass.
 #[derive(Default)]
@@ -37,8 +39,7 @@ impl LiveLeases {
         if keys.is_empty() || self.can_only_write == Some(true) {
             return Ok(Vec::new());
         }
-        // A stale read would miss a new lease.
-        let client = session.client.clone().without_idempotency_keys().with_serializable_reads(false);
+        let client = session.linearizable().client.without_idempotency_keys();
         let comparisons = keys.iter().map(|key| Compare::lease(key, CompareOp::Equal, 0));
         match client.transact(&comparisons.fold(Txn::new(), Txn::when)).await {
             Ok(response) if response.succeeded => return Ok(Vec::new()),
@@ -56,10 +57,19 @@ impl LiveLeases {
             Err(ClientError::Refused(problem)) if problem.status < 500 => {}
             Err(error) => return Err(error),
         }
-        with_a_lease(&client, &keys).await
+        match read_keys(session, &keys, None).await {
+            Err(error) if error.code() == Some("permission_denied") => with_a_lease(&client, &keys).await,
+            found => Ok(found?
+                .into_iter()
+                .flatten()
+                .filter(|kv| kv.lease.is_some())
+                .map(|kv| kv.key)
+                .collect()),
+        }
     }
 }
 
+/// For a user who can read only some of the keys.
 async fn with_a_lease(client: &Client, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, ClientError> {
     let mut leased = Vec::new();
     for part in keys.chunks(CONCURRENT_READS) {

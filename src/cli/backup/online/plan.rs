@@ -8,8 +8,9 @@ use super::cluster::{Cluster, digest};
 use super::copy::KeyCopy;
 use super::summary::Summary;
 use crate::cli::CliError;
-use crate::cli::import::batch::{Batch, Change, Write};
-use crate::cli::import::preview::Effect;
+use crate::cli::changes::batch::{Batch, Change, Write};
+use crate::cli::changes::compare::take_first;
+use crate::cli::changes::show::Effect;
 
 /// The keys of the prefix at the restored moment.
 pub(in crate::cli::backup) struct OldKeys {
@@ -85,15 +86,17 @@ impl<'a> Plan<'a> {
 
     /// Returns the next transaction. In a dry run, also prints the effect on each key.
     pub(super) fn next_batch(&mut self) -> Result<Option<Batch<Planned>>, CliError> {
-        while let Some(key) = self.next_old.iter().chain(&self.next_live).map(|kv| &kv.key).min().cloned() {
+        loop {
+            let (old, live) = take_first(&mut self.next_old, &mut self.next_live, |kv| &kv.key);
+            let Some(key) = old.as_ref().or(live.as_ref()).map(|kv| kv.key.clone()) else {
+                break;
+            };
             self.cluster.interrupt.check()?;
             self.progress
                 .reach(self.old.keys.count - self.old.keys.unread + self.live.count - self.live.unread);
-            let old = self.next_old.take_if(|kv| kv.key == key);
             if old.is_some() {
                 self.next_old = self.old.keys.next_key()?;
             }
-            let live = self.next_live.take_if(|kv| kv.key == key);
             if live.is_some() {
                 self.next_live = self.live.next_key()?;
             }
@@ -141,11 +144,7 @@ impl<'a> Plan<'a> {
             _ if is_concurrent => summary.kept_busy.add(&key),
             _ if is_newer && !self.old.coverage.is_moment_chosen => summary.kept_newer.add(&key),
             _ => {
-                let effect = match (&old, live) {
-                    (None, _) => Effect::Delete,
-                    (Some(_), None) => Effect::Create,
-                    (Some(_), Some(_)) => Effect::Overwrite,
-                };
+                let effect = Effect::of(live.is_some(), old.is_some());
                 return Some(Write {
                     key,
                     change: old.map_or(Change::Delete, |old| Change::Put {

@@ -1,0 +1,156 @@
+//! Applies writes in one revision, unless another client has changed the compared keys.
+//!
+//! A comparison of a range finds each put, but no deletion, because a missing key has no revision. No condition tests a count. The guard
+//! of a prefix therefore also compares each key that must remain.
+
+use metcd_client::v1::set_bytes;
+use metcd_client::{ClientError, KeyValue, Outcome, Range};
+use metcd_core::state::command::KeySpan;
+use metcd_server::api::MAX_KEY_BYTES;
+use serde_json::{Value, json};
+
+use super::batch::{Write, comparison, is_too_large};
+use super::show::Effect;
+use super::space::Shortfall;
+use crate::cli::CliError;
+use crate::cli::client::Session;
+
+/// The highest value of `limits.max_txn_ops`, except with etcd's flags.
+const MAX_COMPARISONS: usize = 10_000;
+/// The shape of a nested guard. The lists on one path share `limits.max_txn_ops`, and 100,000 comparisons take 56 of it.
+const LEAF_COMPARISONS: usize = 32;
+const BRANCHES: usize = 4;
+
+pub(in crate::cli) enum Attempt {
+    Applied {
+        revision: u64,
+    },
+    Conflict,
+    /// The transaction exceeds a limit, and is not applied.
+    TooLarge(ClientError),
+}
+
+/// Applies the writes if all comparisons are true.
+pub(in crate::cli) async fn apply(session: &Session, guard: &[Value], writes: &[Write<Effect>]) -> Result<Attempt, CliError> {
+    let mut txn = txn_of(writes.iter().filter_map(Write::operation));
+    txn["compare"] = guard.into();
+    send(session, &txn).await
+}
+
+/// Moves the operations into a transaction. `json!` would copy them.
+fn txn_of(operations: impl IntoIterator<Item = Value>) -> Value {
+    Value::from_iter([("then", Value::from_iter(operations))])
+}
+
+fn operation_of(txn: Value) -> Value {
+    Value::from_iter([("txn", txn)])
+}
+
+/// The idempotency key of the transaction makes a retry return the first result.
+async fn send(session: &Session, txn: &Value) -> Result<Attempt, CliError> {
+    let error = match session.client.txn(txn).await {
+        Ok(response) => match (response["succeeded"].as_bool(), response["revision"].as_u64()) {
+            (Some(true), Some(revision)) => return Ok(Attempt::Applied { revision }),
+            (Some(false), _) => return Ok(Attempt::Conflict),
+            _ => ClientError::Protocol("a transaction has no result".to_owned()),
+        },
+        Err(error) if error.code() == Some("future_revision") => return Ok(Attempt::Conflict),
+        Err(error) => error,
+    };
+    if error.outcome() == Outcome::NotApplied && (is_too_large(&error) || error.code() == Some("invalid_request")) {
+        return Ok(Attempt::TooLarge(error));
+    }
+    Err(Shortfall::of_error(session, &error).map_or_else(|| error.into(), CliError::from))
+}
+
+/// Returns an operation that rejects its whole transaction with `future_revision` unless all comparisons are true.
+///
+/// A false comparison of a nested transaction only selects its `else`, so that branch reads a revision that never exists.
+fn nest(comparisons: &[Value], readable_key: &[u8]) -> Value {
+    let mut get = json!({"revision": i64::MAX});
+    set_bytes(&mut get, "key", readable_key);
+    let leaf = |part| json!({"txn": {"compare": part, "else": [{"get": get}]}});
+    let branch = |part: &mut [Value]| operation_of(txn_of(part.iter_mut().map(Value::take)));
+    let mut level = Vec::from_iter(comparisons.chunks(LEAF_COMPARISONS).map(leaf));
+    while level.len() > 1 {
+        level = level.chunks_mut(BRANCHES).map(branch).collect();
+    }
+    level.swap_remove(0)
+}
+
+/// The state of a prefix at the revision of a comparison.
+#[derive(Default)]
+pub(in crate::cli) struct PrefixGuard {
+    /// These keys are never written. Their owners can rewrite them without a conflict, as long as they have a lease.
+    leased: Vec<Vec<u8>>,
+    /// These keys must still exist. A write gives the same result after a concurrent deletion of its key.
+    unchanged: Vec<Vec<u8>>,
+}
+
+impl PrefixGuard {
+    /// Records the next key of the prefix.
+    pub(in crate::cli) fn add(&mut self, kv: &KeyValue, is_unchanged: bool) {
+        if kv.lease.is_some() {
+            self.leased.push(kv.key.clone());
+        } else if is_unchanged {
+            self.unchanged.push(kv.key.clone());
+        }
+    }
+
+    /// Applies the writes only if they make the prefix equal to the source, and create a revision.
+    pub(in crate::cli) async fn apply(
+        &self,
+        session: &Session,
+        prefix: &[u8],
+        revision: u64,
+        writes: &[Write<Effect>],
+    ) -> Result<Attempt, CliError> {
+        let mut guard = self.no_put_after(prefix, revision);
+        // Deletions of missing keys would succeed with the revision of another client.
+        guard.extend(writes.first().and_then(Write::comparison));
+        guard.extend(self.leased.iter().map(|key| comparison(key, "lease", ">", 0)));
+        guard.extend(self.unchanged.iter().map(|key| comparison(key, "version", ">", 0)));
+        // A flat guard leaves the whole limit to the writes.
+        if guard.len() <= MAX_COMPARISONS {
+            match apply(session, &guard, writes).await? {
+                Attempt::TooLarge(_) if guard.len() > LEAF_COMPARISONS => {}
+                attempt @ (Attempt::Applied { .. } | Attempt::Conflict | Attempt::TooLarge(_)) => return Ok(attempt),
+            }
+        }
+        let nested = nest(&std::mem::take(&mut guard), &[prefix, b"0"].concat());
+        // As siblings, the guard and the writes do not share the limit.
+        let writes = operation_of(txn_of(writes.iter().filter_map(Write::operation)));
+        send(session, &txn_of([nested, writes])).await
+    }
+
+    /// Returns a comparison for each range between the keys with a lease.
+    fn no_put_after(&self, prefix: &[u8], revision: u64) -> Vec<Value> {
+        let starts = [Some(prefix.to_vec())]
+            .into_iter()
+            .chain(self.leased.iter().map(|key| key_after(key)));
+        let last_end = KeySpan::prefix(prefix).end;
+        let ends = self.leased.iter().map(|key| Some(&key[..])).chain([last_end.as_deref()]);
+        let of_range = |(start, end): (Option<Vec<u8>>, Option<&[u8]>)| {
+            let start = start.filter(|start| end.is_none_or(|end| &start[..] < end))?;
+            let mut comparison = json!({"target": "mod_revision", "op": "<", "value": revision + 1});
+            set_bytes(&mut comparison, "start", &start);
+            end.into_iter().for_each(|end| set_bytes(&mut comparison, "end", end));
+            Some(comparison)
+        };
+        starts.zip(ends).filter_map(of_range).collect()
+    }
+}
+
+/// Returns the range from `first` up to and including `last`.
+pub(in crate::cli) fn keys_between(first: &[u8], last: &[u8]) -> Range {
+    let (start, end) = (Some(first.to_vec()), key_after(last));
+    Range::Between { start, end }
+}
+
+/// Returns the next possible key, if there is one. The server rejects a range that starts with a longer key than it can store.
+pub(in crate::cli) fn key_after(key: &[u8]) -> Option<Vec<u8>> {
+    if key.len() < MAX_KEY_BYTES {
+        return Some([key, &[0]].concat());
+    }
+    KeySpan::prefix(key).end.map(|end| end.to_vec())
+}

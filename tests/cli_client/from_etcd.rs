@@ -165,7 +165,7 @@ fn repeated_import_copies_differences_and_needs_a_decision_on_other_keys() {
     let (source, target) = (Server::start(), Server::start());
     target.ok(&["put", "own", "x"]);
     source.put_each(&["a", "b", "c"], "1");
-    let done = once(&source, &target, &["--keep"]);
+    let done = once(&source, &target, &["--keep", "--yes"]);
     assert_eq!(done.code, 0, "{}", done.stderr);
     assert!(done.stderr.contains("1 keys exist only in metcd"), "{}", done.stderr);
     // The advised import would revert the writes of such a client.
@@ -197,8 +197,41 @@ fn repeated_import_copies_differences_and_needs_a_decision_on_other_keys() {
 }
 
 #[test]
+fn history_of_the_target_is_compacted_only_after_a_confirmation_and_keeps_overwritten_values() {
+    let (source, target) = (Server::start(), Server::start());
+    source.ok(&["put", "a", "etcd"]);
+    for (key, value) in [("own", "old"), ("own", "new"), ("a", "metcd")] {
+        target.ok(&["put", key, value]);
+    }
+    once(&source, &target, &["--keep"]).reports(2, &["revisions 1 to 4", "snapshot save", "--yes"]);
+    assert_eq!(target.ok(&["get", "own", "--revision", "2"]).trim(), "old");
+    assert_eq!(target.ok(&["get", "a"]).trim(), "metcd");
+
+    assert_eq!(once(&source, &target, &["--keep", "--yes"]).code, 0);
+    let before = (target.json(&["get", "a"])["mod_revision"].as_u64().unwrap() - 1).to_string();
+    // A repeated import compacts nothing.
+    source.ok(&["put", "a", "later"]);
+    assert_eq!(once(&source, &target, &["--keep"]).code, 0);
+    assert_eq!(target.ok(&["get", "a", "--revision", &before]).trim(), "metcd");
+}
+
+#[test]
+fn killed_import_is_resumed_without_a_confirmation() {
+    let (source, target) = (Server::start(), Server::start());
+    source.ok(&["put", "a", "1"]);
+    let mut import = Import::start(&source, &target, &[]);
+    import.says("all keys are copied");
+    import.process.signal("KILL");
+    import.process.end();
+    source.ok(&["put", "a", "2"]);
+    let done = once(&source, &target, &[]);
+    assert_eq!((done.code, done.stderr.as_str()), (0, ""));
+    assert_eq!(content(&target), content(&source));
+}
+
+#[test]
 fn compaction_during_a_source_outage_restarts_the_comparison() {
-    compact_during_an_outage(|_, target| drop(target.ok(&["put", "own", "x"])), &["--keep"], "own\tx\n");
+    compact_during_an_outage(|_, target| drop(target.ok(&["put", "own", "x"])), &["--keep", "--yes"], "own\tx\n");
 }
 
 #[test]
@@ -358,7 +391,7 @@ fn source_that_omits_keys_fails_the_import_and_deletes_none_of_them() {
     // The total of the target must not hide the missing keys.
     put_all(&target, (0..300).map(|n| format!("own/{n}")));
     let proxy = Proxy::start(&source.url, Behavior::OnlyFirstPage);
-    let done = once_at(&proxy.url, &target, &[]);
+    let done = once_at(&proxy.url, &target, &["--yes"]);
     done.reports(1, &["counts 700 keys"]);
     assert_eq!(done.text(), "");
 
@@ -418,7 +451,7 @@ fn kine_is_copied_with_its_leases() {
                 .into_iter(),
         );
         let proxy = Proxy::start(&source.url, behavior);
-        let import = Import::start_at(&proxy.url, &target, &["--delete"]);
+        let import = Import::start_at(&proxy.url, &target, &["--delete", "--yes"]);
         import.says("all keys are copied");
         source.ok(&["put", "/later", "x", "--lease", "3660"]);
         source.ok(&["put", "compact_rev_key", "7"]);
@@ -439,7 +472,7 @@ fn prefix_of_kine_need_not_be_a_folder() {
     let proxy = Proxy::start(&source.url, Behavior::OlderKine);
     assert_no_cutover(&once_at(&proxy.url, &target, &["--prefix", "/o", "--delete"]), "no matching keys");
     assert_eq!(once_at(&proxy.url, &target, &["--prefix", "registry"]).code, 2);
-    let import = Import::start_at(&proxy.url, &target, &["--prefix", "/registry/49", "--delete"]);
+    let import = Import::start_at(&proxy.url, &target, &["--prefix", "/registry/49", "--delete", "--yes"]);
     import.says("all keys are copied");
     put_all(&source, ["/registry/49a", "/registry/new"].map(str::to_owned).into_iter());
     source.ok(&["del", "/registry/600"]);
@@ -514,7 +547,7 @@ fn expiry_of_a_key_that_only_the_target_has_does_not_fail_the_verification() {
     source.ok(&["put", "a", "1"]);
     post(&target, "/v1/leases", r#"{"ttl":600,"id":"7"}"#);
     target.ok(&["put", "own", "1", "--lease", "7"]);
-    let import = Import::start(&source, &target, &["--keep"]);
+    let import = Import::start(&source, &target, &["--keep", "--yes"]);
     import.says("all keys are copied");
     target.ok(&["lease", "revoke", "7"]);
     let done = import.switch();
@@ -529,7 +562,7 @@ fn verification_keeps_the_changes_of_clients_that_have_switched_early() {
         let (source, target) = (Server::start(), Server::start());
         put_all(&source, ["a", "b"].map(str::to_owned).into_iter());
         target.ok(&["put", "own", "1"]);
-        let import = Import::start(&source, &target, &["--keep"]);
+        let import = Import::start(&source, &target, &["--keep", "--yes"]);
         import.says("all keys are copied");
         target.ok(&["put", "b", "new"]);
         for key in deleted {

@@ -108,7 +108,7 @@ pub(crate) struct ImportArgs {
     /// Write only the keys that differ, so that the others cause no watch event. Needs read permission.
     #[arg(long, conflicts_with = "from_etcd")]
     skip_unchanged: bool,
-    /// Confirm an empty --prefix, which does not restrict the import. Required without a terminal.
+    /// Confirm an empty --prefix, which does not restrict the import, and that --from-etcd compacts the existing history. Required without a terminal.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -267,7 +267,7 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         consent::confirm_prefix(bytes(prefix), args.yes, "lets the import change each key of the cluster")?;
     }
     if let Some(urls) = &args.live.from_etcd {
-        return live::run(session, &args.live, urls).await;
+        return live::run(session, &args.live, urls, args.yes).await;
     }
     // Report a usage error before the input is read.
     args.input.format("")?;

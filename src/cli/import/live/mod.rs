@@ -5,6 +5,7 @@
 //!               ↘ leases (concurrent renewal)  ↗
 //! ```
 
+mod jump;
 mod kine;
 mod leases;
 mod mirror;
@@ -21,13 +22,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use metcd_client::member_url::{MemberUrl, without_password};
-use metcd_client::{ClientError, Range, Trust, etcd_spelled_out};
+use metcd_client::{Range, Trust, etcd_spelled_out};
 use metcd_server::api::etcd::client::Trouble;
 use metcd_server::config::expand_home;
 use metcd_server::tls::private_key;
 use serde_json::json;
 use tokio::time::sleep;
 
+use self::jump::Jump;
 use self::leases::Fault;
 use self::mirror::{Mirror, Scope, Surplus};
 use self::report::Report;
@@ -47,10 +49,6 @@ const QUIET: Duration = Duration::from_secs(1);
 const QUIET_TRIES: u32 = 5;
 /// Maximum outage of the source during the final synchronization.
 const LAST_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Size of the revision jump past the last revision of the source. A client with a source revision, even from after the import, then gets
-/// `compacted` and lists again instead of waiting for a future revision.
-const REVISION_JUMP: i64 = 1_000_000;
 
 /// Help heading of these flags.
 const HEADING: &str = "With --from-etcd";
@@ -87,7 +85,7 @@ pub(super) struct LiveArgs {
     etcd_key: Option<PathBuf>,
 }
 
-pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str) -> Result<(), CliError> {
+pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str, has_yes: bool) -> Result<(), CliError> {
     let report = Report::new();
     let source = args.source(urls, &report)?;
     let target = Target::new(session.client.clone(), report.clone());
@@ -96,16 +94,16 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str) -> Resul
     let begun = tokio::select! {
         biased;
         number = &mut stop => return Err(CliError::Interrupted(number)),
-        begun = begin(session, args, source, target, &report) => begun,
+        begun = begin(session, args, has_yes, source, target, &report) => begun,
     };
-    let (mut mirror, start_revision) = begun?;
+    let (mut mirror, start_revision, jump) = begun?;
     let renewals = mirror.leases.clone().keep(mirror.source.clone(), mirror.target.clone());
     let caught_up = tokio::select! {
         never = renewals => match never {},
         caught_up = catch_up(&mut mirror, &report, args.once, stop) => caught_up,
     };
     let result = match caught_up {
-        Ok(last) => unless_interrupted(complete(&mut mirror, last)).await,
+        Ok(last) => unless_interrupted(complete(&mut mirror, last, jump)).await,
         Err(error) => Err(error),
     };
     report.end();
@@ -129,8 +127,15 @@ fn so_far(mirror: &Mirror) -> String {
     format!("the copy is not complete (at revision {position} of etcd), and a repeated import continues it")
 }
 
-/// Validates source and target before the first change. Also returns the revision of the target.
-async fn begin(session: &Session, args: &LiveArgs, mut source: Source, target: Target, report: &Report) -> Result<(Mirror, u64), CliError> {
+/// Validates source and target before the first change, and performs the revision jump. Also returns the revision of the target after it.
+async fn begin(
+    session: &Session,
+    args: &LiveArgs,
+    has_yes: bool,
+    mut source: Source,
+    target: Target,
+    report: &Report,
+) -> Result<(Mirror, u64, Jump), CliError> {
     let prefix = args.prefix.as_ref().map(bytes).unwrap_or_default();
     source.detect_kine().await.map_err(Fault::Source)?;
     let wanted = Span::prefix(prefix);
@@ -155,14 +160,18 @@ async fn begin(session: &Session, args: &LiveArgs, mut source: Source, target: T
         ));
     }
     check_scope(&mut source, &scope).await?;
-    let there = target.count(&Range::Prefix(prefix.to_vec())).await?;
+    let range = Range::Prefix(prefix.to_vec());
+    let revision = source.revision(&scope.read).await.map_err(Fault::Source)?;
+    let (_, own_revision) = target.count(&range).await?;
+    let jump = Jump::begin(session, &target, revision.cast_unsigned(), own_revision, has_yes).await?;
+    let there = target.count(&range).await?;
     let surplus = match (args.delete, args.keep) {
         (true, _) => Surplus::Delete,
         (false, true) => Surplus::Keep,
         (false, false) => Surplus::Reject,
     };
     report.begin(keys.cast_unsigned());
-    Ok((Mirror::new(source, target, report.clone(), scope, surplus, there), there.1))
+    Ok((Mirror::new(source, target, report.clone(), scope, surplus, there), there.1, jump))
 }
 
 /// `counted` is the number of keys in the range that is read.
@@ -272,12 +281,12 @@ struct End {
     last: Last,
     /// Number of keys in the target.
     here: u64,
-    /// Result of the revision jump.
-    leap: Result<(), ClientError>,
+    /// The reason why the target has not compacted the revisions of the source.
+    jump_problem: Option<String>,
 }
 
-/// Copies the remaining TTLs and moves the revision of the target past that of the source.
-async fn complete(mirror: &mut Mirror, mut last: Last) -> Result<End, CliError> {
+/// Copies the remaining TTLs and checks the revision jump.
+async fn complete(mirror: &mut Mirror, mut last: Last, jump: Jump) -> Result<End, CliError> {
     loop {
         mirror.leases.clone().copy_remaining_ttls(&mut mirror.source, &mirror.target).await;
         if !mirror.look_for_lost_keys() {
@@ -289,12 +298,9 @@ async fn complete(mirror: &mut Mirror, mut last: Last) -> Result<End, CliError> 
         start: Some(mirror.scope.wanted.start.to_vec()),
         end: mirror.scope.wanted.bound().map(|end| end.to_vec()),
     };
-    let (here, revision) = mirror.target.count(&range).await?;
-    let leap = match mirror.target.compacted_revision().await.cast_signed() <= last.revision {
-        true => mirror.target.leap(last.revision.max(revision.cast_signed()) + REVISION_JUMP).await,
-        false => Ok(()),
-    };
-    Ok(End { last, here, leap })
+    let (here, _) = mirror.target.count(&range).await?;
+    let jump_problem = jump.problem(&mirror.target, last.revision.cast_unsigned()).await;
+    Ok(End { last, here, jump_problem })
 }
 
 impl End {
@@ -343,7 +349,7 @@ impl End {
                  If no client has written to metcd, run the import again"
             ));
         }
-        if let Err(error) = &self.leap {
+        if let Some(error) = &self.jump_problem {
             warn(&format!(
                 "the revision jump failed, so clients that store a revision (including all Kubernetes components) must be \
                  restarted: {error}"

@@ -138,8 +138,8 @@ impl Target {
     }
 
     /// Performs a revision jump.
-    pub(super) async fn leap(&self, revision: i64) -> Result<(), ClientError> {
-        self.client.leap(revision.cast_unsigned()).await.map(drop)
+    pub(super) async fn leap(&self, revision: u64) -> Result<(), CliError> {
+        self.persist(async || self.client.leap(revision).await).await.map(drop)
     }
 
     /// Retries until the request succeeds or fails permanently.

@@ -1,0 +1,71 @@
+//! The revision jump past the revisions of the source. A client with such a revision then gets `compacted` and lists again, instead of
+//! waiting for a future revision or receiving unrelated events.
+//!
+//! A jump compacts all history of the target. It therefore precedes the first write: overwritten values stay in the history, and a repeated
+//! import needs no further jump.
+
+use std::io::{self, IsTerminal as _};
+
+use super::target::Target;
+use crate::cli::CliError;
+use crate::cli::client::Session;
+use crate::cli::keys::consent;
+
+/// Size of the jump. It covers the revisions that the source creates until the cutover.
+const SIZE: u64 = 1_000_000_000;
+/// The revision of a cluster without any write.
+const INITIAL_REVISION: u64 = 1;
+
+/// The state of the jump before the first write.
+pub(super) enum Jump {
+    /// The target has compacted the revisions that the source had.
+    Done,
+    /// The target rejects a jump, for example without the role `root`.
+    Failed(CliError),
+}
+
+impl Jump {
+    /// Jumps unless the target has compacted the revision of the source. The loss of history needs a confirmation.
+    pub(super) async fn begin(session: &Session, target: &Target, source: u64, own: u64, has_yes: bool) -> Result<Jump, CliError> {
+        let compacted = target.compacted_revision().await;
+        if compacted > source {
+            return Ok(Jump::Done);
+        }
+        let oldest = compacted.max(INITIAL_REVISION);
+        if own > oldest && !has_yes {
+            // A jump to a past revision changes nothing. A caller that cannot jump has nothing to confirm.
+            if let Err(error) = target.leap(INITIAL_REVISION).await {
+                return Ok(Jump::Failed(error));
+            }
+            confirm(session, oldest, own)?;
+        }
+        Ok(target.leap(source.max(own) + SIZE).await.map_or_else(Jump::Failed, |()| Jump::Done))
+    }
+
+    /// Returns the reason if the target has not compacted the last revision of the source.
+    pub(super) async fn problem(self, target: &Target, source: u64) -> Option<String> {
+        match self {
+            Jump::Failed(error) => Some(error.to_string()),
+            Jump::Done => (1..=source)
+                .contains(&target.compacted_revision().await)
+                .then(|| "etcd has passed the compacted revision of metcd. A repeated import jumps again".to_owned()),
+        }
+    }
+}
+
+fn confirm(session: &Session, oldest: u64, newest: u64) -> Result<(), CliError> {
+    let effect =
+        format!("compacts the history of all keys in metcd (revisions {oldest} to {newest}) to continue above the revision of etcd");
+    let save = format!("`metcd snapshot save FILE{}`", session.flags);
+    if !io::stdin().is_terminal() {
+        return Err(CliError::Usage(format!(
+            "the import {effect}, so nothing was changed: keep that history with {save}, and confirm with --yes"
+        )));
+    }
+    match consent::ask(&format!(
+        "The import {effect}. To keep that history, run {save} first. Continue? [y/N] "
+    ))? {
+        true => Ok(()),
+        false => Err(CliError::failed("nothing was changed")),
+    }
+}

@@ -1,21 +1,23 @@
 //! Several clusters in one destination. The first cluster writes to the top level. Each later one, such as a restored or recovered cluster,
-//! writes to a directory with its ID, which is a complete destination.
+//! writes to a directory with its ID, which is a complete destination. A cluster whose data directories were rolled back keeps its ID, so each
+//! later history gets a directory with the ID and a number (`location`).
 //!
 //! *Invariants*
 //! - A cluster changes no object of another cluster. The old backup stays the only source of earlier moments, and a rehearsal of a restore
 //!   cannot take over the backup of a running cluster.
 //! - A cluster that has claimed its directory stays there, also after the top level was deleted.
-//! - `URL/CLUSTER_ID` selects a cluster for a command, also the cluster at the top level.
+//! - `URL/CLUSTER_ID` selects a cluster for a command, also the cluster at the top level. It selects none of several histories. The
+//!   first of them is `URL/CLUSTER_ID-1`.
 
 use super::catalog::Catalog;
 use super::destination::Destination;
-use super::names::{self, ChangesName, Point};
+use super::names::{self, ChangesName, ClusterDirectory, Point};
 use super::{BackupError, history, owner};
 use crate::config::BackupUrl;
 
 /// Returns whether a cluster must write to its directory instead of the top level.
 pub(super) fn needs_directory(top: &Destination, cluster_id: u64) -> Result<bool, BackupError> {
-    if is_in_use(top, &format!("{}/", names::cluster_directory(cluster_id)))? {
+    if has_backup_in(top, ClusterDirectory::of(cluster_id))? {
         return Ok(true);
     }
     match cluster_at(top) {
@@ -33,6 +35,21 @@ pub(super) fn needs_directory(top: &Destination, cluster_id: u64) -> Result<bool
         }
     }
     Ok(false)
+}
+
+/// Returns the directories of the later histories of a cluster, the newest first.
+pub(super) fn later_histories(top: &Destination, cluster_id: u64) -> Result<Vec<ClusterDirectory>, BackupError> {
+    let mut later = Vec::new();
+    for directory in top.cluster_directories()?.into_iter().rev() {
+        if directory.cluster_id == cluster_id && directory.history.is_some() && has_backup_in(top, directory)? {
+            later.push(directory);
+        }
+    }
+    Ok(later)
+}
+
+fn has_backup_in(top: &Destination, directory: ClusterDirectory) -> Result<bool, BackupError> {
+    is_in_use(top, &format!("{}/", directory.name()))
 }
 
 /// Returns whether there is an owner record or a full backup. `directory` is empty or ends with `/`.
@@ -73,7 +90,7 @@ pub enum Found {
     Several(Vec<ClusterBackup>),
 }
 
-/// The backup of one of several clusters.
+/// The backup of one of several clusters or histories.
 pub struct ClusterBackup {
     /// `None` for a top level that the key does not open.
     pub cluster_id: Option<u64>,
@@ -85,12 +102,12 @@ pub struct ClusterBackup {
 }
 
 impl ClusterBackup {
-    fn new(top: &BackupUrl, cluster_id: Option<u64>, destination: Destination) -> ClusterBackup {
+    fn new(top: &BackupUrl, selector: Option<ClusterDirectory>, destination: Destination) -> ClusterBackup {
         let period = recent_objects(&destination).map(|catalog| Some((catalog.fulls.first()?.point, catalog.head()?)));
         ClusterBackup {
-            cluster_id,
+            cluster_id: selector.map(|selector| selector.cluster_id),
             period,
-            url: cluster_id.map_or_else(|| top.clone(), |id| top.join(&names::cluster_directory(id))),
+            url: selector.map_or_else(|| top.clone(), |selector| top.join(&selector.name())),
             destination,
         }
     }
@@ -113,36 +130,66 @@ impl std::fmt::Display for ClusterBackup {
 /// Returns the backups under a URL. `open` prepares the access to a URL.
 pub fn find(url: &BackupUrl, open: impl Fn(&BackupUrl) -> Result<Destination, BackupError>) -> Result<Found, BackupError> {
     if let Some((parent, name)) = url.split_last()
-        && let Some(cluster_id) = names::parse_cluster_directory(name)
+        && let Some(selector) = ClusterDirectory::parse(name)
         && let Ok(top) = open(&parent)
-        // After an error, the URL itself is read, which reports the problem.
-        && matches!(is_in_use(&top, &format!("{name}/")), Ok(false))
-        && matches!(cluster_at(&top), Ok(Some(found)) if found == cluster_id)
     {
-        return Ok(Found::One(Box::new(top)));
+        let first = ClusterDirectory::of(selector.cluster_id);
+        // After an error, the URL itself is read, which reports the problem. The credentials can also be limited to that URL.
+        if selector == first && later_histories(&top, first.cluster_id).is_ok_and(|later| !later.is_empty()) {
+            return Ok(find_in(top)?.of_cluster(first.cluster_id));
+        }
+        if selector == first || selector == first.numbered(ClusterDirectory::FIRST) {
+            match has_backup_in(&top, first) {
+                Ok(true) if selector != first => return find_in(top.below(first)),
+                Ok(false) if matches!(cluster_at(&top), Ok(Some(found)) if found == first.cluster_id) => {
+                    return Ok(Found::One(Box::new(top)));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
     }
     find_in(open(url)?)
 }
 
+impl Found {
+    /// Omits the backups of other clusters.
+    fn of_cluster(self, cluster_id: u64) -> Found {
+        let Found::Several(mut backups) = self else { return self };
+        backups.retain(|backup| backup.cluster_id == Some(cluster_id));
+        match backups.len() {
+            1 => Found::One(Box::new(backups.remove(0).destination)),
+            _ => Found::Several(backups),
+        }
+    }
+}
+
 fn find_in(top: Destination) -> Result<Found, BackupError> {
-    let mut ids = Vec::from_iter(top.cluster_directories()?);
+    let mut directories = Vec::from_iter(top.cluster_directories()?);
     // An unreadable directory can have the newest backup.
-    ids.retain(|id| is_in_use(&top, &format!("{}/", names::cluster_directory(*id))).unwrap_or(true));
-    if ids.is_empty() {
+    directories.retain(|directory| has_backup_in(&top, *directory).unwrap_or(true));
+    if directories.is_empty() {
         return Ok(Found::One(Box::new(top)));
     }
     let has_first = is_in_use(&top, "")?;
-    if let ([only], false) = (ids.as_slice(), has_first) {
+    if let ([only], false) = (directories.as_slice(), has_first) {
         return find_in(top.below(*only));
     }
+    let selector = |directory: ClusterDirectory| {
+        let is_later = |other: &ClusterDirectory| other.cluster_id == directory.cluster_id && other.history.is_some();
+        match directory.history.is_none() && directories.iter().any(is_later) {
+            true => directory.numbered(ClusterDirectory::FIRST),
+            false => directory,
+        }
+    };
     let url = top.url().clone();
-    let mut backups: Vec<ClusterBackup> = ids.iter().map(|id| ClusterBackup::new(&url, Some(*id), top.below(*id))).collect();
+    let backup_in = |directory: &ClusterDirectory| ClusterBackup::new(&url, Some(selector(*directory)), top.below(*directory));
+    let mut backups = Vec::from_iter(directories.iter().map(backup_in));
     if has_first {
         let cluster_id = match cluster_at(&top) {
             Err(BackupError::WrongKey { .. }) => None,
             found => found?,
         };
-        backups.push(ClusterBackup::new(&url, cluster_id, top));
+        backups.push(ClusterBackup::new(&url, cluster_id.map(ClusterDirectory::of).map(selector), top));
     }
     backups.sort_by_key(|backup| backup.period.as_ref().ok().and_then(|period| period.map(|(_, end)| end.time_ms)));
     Ok(Found::Several(backups))

@@ -18,6 +18,7 @@ use super::envelope::{Compressed, Keys, MAX_OBJECT_BYTES};
 use super::history::Tips;
 use super::listing::while_progressing;
 use super::member::sleep;
+use super::names::ClusterDirectory;
 use super::records::decode;
 use super::request::{Cause, Failure, block_on, is_object_lock, within};
 use super::throttle::{Lane, Throttle};
@@ -98,8 +99,8 @@ impl Destination {
     }
 
     /// Returns the directory of a cluster as a destination of its own.
-    pub(super) fn below(&self, cluster_id: u64) -> Destination {
-        let name = names::cluster_directory(cluster_id);
+    pub(super) fn below(&self, directory: ClusterDirectory) -> Destination {
+        let name = directory.name();
         let below = |store: &Arc<dyn ObjectStore>| Arc::new(PrefixStore::new(store.clone(), name.as_str())) as Arc<dyn ObjectStore>;
         Destination {
             url: self.url.join(&name),
@@ -225,8 +226,8 @@ impl Destination {
         Ok(listed)
     }
 
-    /// Returns the IDs of the clusters that have a directory here.
-    pub(super) fn cluster_directories(&self) -> Result<BTreeSet<u64>, BackupError> {
+    /// Returns the directories of later clusters and histories.
+    pub(super) fn cluster_directories(&self) -> Result<BTreeSet<ClusterDirectory>, BackupError> {
         let entries = self.request("list", "the clusters", async || {
             let Some(bucket) = &self.bucket else {
                 return self.in_directory(directory::entries).await;
@@ -237,7 +238,7 @@ impl Destination {
             let paths = listed.common_prefixes.into_iter().chain(objects);
             Ok(paths.filter_map(|path| Some(path.parts().next()?.as_ref().to_owned())).collect())
         })?;
-        Ok(entries.iter().filter_map(|name| names::parse_cluster_directory(name)).collect())
+        Ok(entries.iter().filter_map(|name| ClusterDirectory::parse(name)).collect())
     }
 
     fn page_timeout(&self, directory: &str, after: Option<&str>) -> Duration {

@@ -14,7 +14,7 @@ use super::catalog::Catalog;
 use super::destination::Destination;
 use super::member::BackupContext;
 use super::names::{Object, Point};
-use super::owner::foreign;
+use super::owner::{diverged, foreign};
 use super::records::{ChangesRecord, Manifest, decode, decode_hash};
 use crate::raft_loop::Link;
 
@@ -91,8 +91,13 @@ pub(super) fn tip(destination: &Destination, object: Object) -> Result<Tip, Back
 
 /// Compares the newest object, the end of the current chain, and the changes after the index `after`. Unusable objects are excluded from
 /// the catalog. Returns the end of the chain if this member can continue it. `is_owner` is set if an owner record names this cluster.
-pub(super) fn check(member: &BackupContext, catalog: &mut Catalog, after: u64, is_owner: bool) -> Result<Option<Point>, BackupError> {
-    let destination = member.destination();
+pub(super) fn check(
+    member: &BackupContext,
+    destination: &Destination,
+    catalog: &mut Catalog,
+    after: u64,
+    is_owner: bool,
+) -> Result<Option<Point>, BackupError> {
     let is_empty = catalog.head().is_none();
     destination
         .tips
@@ -101,14 +106,12 @@ pub(super) fn check(member: &BackupContext, catalog: &mut Catalog, after: u64, i
     let mut compare = |catalog: &mut Catalog, object: Object| {
         let compared = tip(destination, object).and_then(|tip| {
             catalog.ensure_own(&object.name(), tip.cluster_id)?;
-            is_own(member, object, tip)
+            Ok((is_own(member, destination, object, tip)?, tip.cluster_id))
         });
         match compared {
-            Ok(Some(false)) => Err(foreign(
-                destination,
-                "another cluster, or of another copy of this cluster with a different history",
-            )),
-            Ok(is_own) => {
+            Ok((Some(false), cluster_id)) if cluster_id == member.node.reader.cluster_id() => Err(diverged(destination)),
+            Ok((Some(false), _)) => Err(foreign(destination, "another cluster")),
+            Ok((is_own, _)) => {
                 has_own_object |= is_own.is_some();
                 Ok(Some(is_own.is_some()))
             }
@@ -148,7 +151,7 @@ pub(super) fn check(member: &BackupContext, catalog: &mut Catalog, after: u64, i
 }
 
 /// Returns whether this member had the state after an object, or `None` if it no longer knows.
-fn is_own(member: &BackupContext, object: Object, tip: Tip) -> Result<Option<bool>, BackupError> {
+fn is_own(member: &BackupContext, destination: &Destination, object: Object, tip: Tip) -> Result<Option<bool>, BackupError> {
     if tip.is_own.is_some() {
         return Ok(tip.is_own);
     }
@@ -170,7 +173,7 @@ fn is_own(member: &BackupContext, object: Object, tip: Tip) -> Result<Option<boo
         let results = [link.zip(tip.link).map(|(own, link)| own == link), hash.map(|own| own == tip.hash)];
         results.into_iter().flatten().min()
     };
-    member.destination().tips.insert(object, Tip { is_own, ..tip });
+    destination.tips.insert(object, Tip { is_own, ..tip });
     Ok(is_own)
 }
 

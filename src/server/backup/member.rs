@@ -1,8 +1,8 @@
 //! The context of the backup threads: the running member, its role, and the limits that protect its clients.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,11 +13,12 @@ use tokio::sync::oneshot;
 
 use super::catalog::Catalog;
 use super::destination::Destination;
+use super::location::Location;
 use super::names::{FullName, Point};
 use super::owner::{self, Claimant, Owner};
 use super::request::block_on;
 use super::throttle::Lane;
-use super::{BackupError, clusters, history, retention};
+use super::{BackupError, history, retention};
 use crate::config::BackupConfig;
 use crate::raft_loop::{BackupShared, BackupStatus, CheckState, Event, NodeShared};
 
@@ -44,10 +45,10 @@ pub(super) struct BackupContext {
     pub(super) node: Arc<NodeShared>,
     pub(super) shared: Arc<BackupShared>,
     /// The destination of `backup.url`.
-    pub(super) top: Destination,
-    /// The directory of this cluster, once the top level is known to belong to another cluster. There is no way back, so an operation
-    /// that has started here never continues on the objects of that cluster.
-    pub(super) own_directory: OnceLock<Destination>,
+    pub(super) top: Arc<Destination>,
+    /// The location of the backup of this member. It changes only to a location that the uploader has accepted, so an operation that is in
+    /// flight never continues on the objects of another cluster.
+    pub(super) location: Mutex<Location>,
     pub(super) config: BackupConfig,
     /// The directory for temporary files, inside the data directory.
     pub(super) scratch: PathBuf,
@@ -106,24 +107,27 @@ pub(super) struct Cursor {
 }
 
 impl BackupContext {
-    pub(super) fn destination(&self) -> &Destination {
-        self.own_directory.get().unwrap_or(&self.top)
+    pub(super) fn destination(&self) -> Arc<Destination> {
+        self.location.lock().destination.clone()
     }
 
-    /// Selects the top level or the directory of this cluster.
-    pub(super) fn locate(&self) -> Result<(), BackupError> {
-        if self.own_directory.get().is_some() {
-            return Ok(());
+    /// Selects the location for the uploads of this member.
+    pub(super) fn move_to(&self, location: Location) {
+        let mut current = self.location.lock();
+        if current.directory != location.directory {
+            let url = location.destination.url();
+            tracing::info!(%url, "backup.url has been used by another cluster or history, this cluster writes to its own directory");
+            *current = location;
         }
-        // A joining member learns the cluster ID with its first state.
-        if self.node.reader.applied_index() == 0 {
+    }
+
+    /// Selects the location of a peer that uploads. Fails if this member has become an uploader in the meantime, and chooses its own.
+    pub(super) fn follow(&self, location: Location) -> Result<(), BackupError> {
+        let mut current = self.location.lock();
+        if current.directory != location.directory && (self.shared.status.lock().is_uploader || self.is_stopping()) {
             return Err(BackupError::Cancelled);
         }
-        let cluster_id = self.node.reader.cluster_id();
-        if clusters::needs_directory(&self.top, cluster_id)? && self.own_directory.set(self.top.below(cluster_id)).is_ok() {
-            let url = self.destination().url();
-            tracing::info!(%url, "backup.url has been used by another cluster, this cluster writes below its own ID");
-        }
+        *current = location;
         Ok(())
     }
 
@@ -216,8 +220,8 @@ impl BackupContext {
     /// A deposed leader can find the record of its successor, and a lagging member may not know the members in a record.
     fn confirm<T>(&self, role: Role, attempt: impl Fn() -> Result<T, BackupError>) -> Result<T, BackupError> {
         match attempt() {
-            Err(BackupError::Foreign(_)) if role == Role::Substitute => self.catch_up().and_then(|()| attempt()),
-            Err(foreign @ BackupError::Foreign(_)) => {
+            Err(error) if error.is_foreign() && role == Role::Substitute => self.catch_up().and_then(|()| attempt()),
+            Err(foreign) if foreign.is_foreign() => {
                 self.catch_up()?;
                 Err(if self.role() == Some(role) {
                     foreign
@@ -232,9 +236,14 @@ impl BackupContext {
     /// Lists the destination, and fails unless it is empty or contains the history of this member. Objects with changes up to the index
     /// `after` were compared before.
     pub(super) fn survey(&self, role: Role, after: u64) -> Result<Survey, BackupError> {
-        let owner = self.confirm(role, || owner::check(self.destination(), &self.claimant(role)))?;
-        let mut catalog = Catalog::load_recent(self.destination(), owner.cluster_id())?;
-        let end = history::check(self, &mut catalog, after, owner.cluster_id().is_some())?;
+        self.survey_of(&self.destination(), role, after)
+    }
+
+    /// Like [`survey`](Self::survey), for any destination.
+    pub(super) fn survey_of(&self, destination: &Destination, role: Role, after: u64) -> Result<Survey, BackupError> {
+        let owner = self.confirm(role, || owner::check(destination, &self.claimant(role)))?;
+        let mut catalog = Catalog::load_recent(destination, owner.cluster_id())?;
+        let end = history::check(self, destination, &mut catalog, after, owner.cluster_id().is_some())?;
         Ok(Survey { owner, catalog, end })
     }
 
@@ -246,7 +255,7 @@ impl BackupContext {
         {
             return Err(BackupError::Unavailable(error.to_string()));
         }
-        let claimed = self.confirm(role, || owner::claim(self.destination(), &self.claimant(role), owner, is_renewal));
+        let claimed = self.confirm(role, || owner::claim(&self.destination(), &self.claimant(role), owner, is_renewal));
         if matches!(claimed, Err(BackupError::Unreadable { .. })) {
             *self.unconfirmed.lock() = Some(owner.highest + 1);
         }
@@ -257,14 +266,14 @@ impl BackupContext {
     /// Tests the permission to write, without creating an object.
     pub(super) fn test_write(&self) -> Result<(), BackupError> {
         let owner = (*self.shared.owner.lock()).ok_or(BackupError::Cancelled)?;
-        owner::test_write(self.destination(), owner.generation)
+        owner::test_write(&self.destination(), owner.generation)
     }
 
     /// Deletes obsolete objects. A failure is reported separately, because the backup stays complete.
     pub(super) fn prune(&self) {
         let is_in_flight = |full: &FullName| *self.in_flight.lock() == Some(*full) || self.shared.uploading_peer().is_some();
         let result = retention::prune(
-            self.destination(),
+            &self.destination(),
             self.node.reader.cluster_id(),
             (&self.config).into(),
             is_in_flight,
@@ -284,7 +293,7 @@ impl BackupContext {
             .lock()
             .is_none_or(|at| at.elapsed() >= PRUNE_FACTOR * self.config.max_lag);
         let is_owner =
-            || owner::check(self.destination(), &Claimant::of(&self.node.reader)).is_ok_and(|owner| owner.cluster_id().is_some());
+            || owner::check(&self.destination(), &Claimant::of(&self.node.reader)).is_ok_and(|owner| owner.cluster_id().is_some());
         if is_due && !self.is_stopping() && self.shared.uploading_peer().is_none() && is_owner() {
             *self.pruned_at.lock() = Some(Instant::now());
             self.prune();

@@ -9,6 +9,7 @@
 //! changes/LAST-FIRST-REVISION-TIME-BYTES                the entries FIRST to LAST
 //! checks/FULL-SEQUENCE-REVISION-TIME-PASSED             the result of a verification
 //! CLUSTER_ID/…                                          the same names for each later cluster, such as a restored one (`clusters`)
+//! CLUSTER_ID-NUMBER/…                                   the same names for each later history of a cluster, as after a rollback
 //! ```
 //!
 //! *Invariants*
@@ -39,6 +40,7 @@ pub(crate) mod fuzzing;
 mod history;
 mod http_client;
 mod listing;
+mod location;
 mod member;
 mod names;
 mod owner;
@@ -102,6 +104,9 @@ pub enum BackupError {
     /// The destination belongs to another cluster.
     #[error("{0}")]
     Foreign(String),
+    /// The destination has the backup of another copy of this cluster, such as its state before a rollback of all data directories.
+    #[error("{0} contains the backup of another copy of this cluster: the leader continues the backup in a new directory")]
+    Diverged(String),
     /// The requested point is not in the backup.
     #[error("{0}")]
     NotCovered(String),
@@ -130,12 +135,18 @@ impl BackupError {
         )
     }
 
+    /// Returns whether the destination belongs to another cluster or to another history of this one.
+    fn is_foreign(&self) -> bool {
+        matches!(self, BackupError::Foreign(_) | BackupError::Diverged(_))
+    }
+
     /// Returns the name of the object if the error concerns only that object.
     fn object(&self) -> Option<&str> {
         match self {
             BackupError::Corrupted { name, .. } | BackupError::WrongKey { name, .. } | BackupError::Unreadable { name, .. } => Some(name),
             BackupError::Unavailable(_)
             | BackupError::Foreign(_)
+            | BackupError::Diverged(_)
             | BackupError::NotCovered(_)
             | BackupError::Mismatch(_)
             | BackupError::Local(_)

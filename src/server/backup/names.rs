@@ -177,14 +177,39 @@ impl CheckName {
     }
 }
 
-/// Returns the directory of a cluster that has found the backup of another cluster in its destination.
-pub(super) fn cluster_directory(cluster_id: u64) -> String {
-    format!("{cluster_id:016x}")
+/// The directory of a cluster that has found another backup in its destination.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ClusterDirectory {
+    pub(super) cluster_id: u64,
+    /// The number of the history. The first history is stored without a number, and a command selects it with [`Self::FIRST`].
+    pub(super) history: Option<u32>,
 }
 
-pub(super) fn parse_cluster_directory(name: &str) -> Option<u64> {
-    let cluster_id = u64::from_str_radix(name, 16).ok()?;
-    (cluster_directory(cluster_id) == name).then_some(cluster_id)
+impl ClusterDirectory {
+    pub(super) const FIRST: u32 = 1;
+
+    pub(super) fn of(cluster_id: u64) -> ClusterDirectory {
+        ClusterDirectory { cluster_id, history: None }
+    }
+
+    pub(super) fn numbered(self, history: u32) -> ClusterDirectory {
+        let history = Some(history);
+        ClusterDirectory { history, ..self }
+    }
+
+    pub(super) fn name(&self) -> String {
+        let suffix = self.history.map(|history| format!("-{history}")).unwrap_or_default();
+        format!("{:016x}{suffix}", self.cluster_id)
+    }
+
+    pub(super) fn parse(name: &str) -> Option<ClusterDirectory> {
+        let mut parts = name.split('-');
+        let directory = ClusterDirectory {
+            cluster_id: u64::from_str_radix(parts.next()?, 16).ok()?,
+            history: parts.next().and_then(|number| number.parse().ok()),
+        };
+        (directory.name() == name).then_some(directory)
+    }
 }
 
 pub(super) fn owner_name(generation: u64) -> String {

@@ -104,17 +104,13 @@ pub(super) fn check(destination: &Destination, claimant: &Claimant) -> Result<Ow
     let owner = newest(destination)?;
     if let Some((_, record)) = &owner.newest {
         let own = &claimant.record;
-        if !claimant.owns(record) {
-            let same = if record.cluster_id == own.cluster_id {
-                " with the same configuration"
-            } else {
-                ""
-            };
-            return Err(foreign(destination, &format!("another cluster{same} ({:016x})", record.cluster_id)));
+        if record.cluster_id != own.cluster_id {
+            return Err(foreign(destination, &format!("another cluster ({:016x})", record.cluster_id)));
         }
         // The term of all members except the leader is 0.
-        if (1..=record.term).contains(&own.term) && record.process != own.process {
-            return Err(foreign(destination, "another copy of this cluster"));
+        let has_other_leader = (1..=record.term).contains(&own.term) && record.process != own.process;
+        if has_other_leader || !claimant.owns(record) {
+            return Err(diverged(destination));
         }
     }
     Ok(owner)
@@ -156,6 +152,11 @@ pub(super) fn foreign(destination: &Destination, owner: &str) -> BackupError {
     BackupError::Foreign(format!(
         "{url} contains the backup of {owner}, so this cluster writes no backup: set backup.url to an unused prefix or directory"
     ))
+}
+
+/// Returns the error for a destination that contains another history with the ID of this cluster.
+pub(super) fn diverged(destination: &Destination) -> BackupError {
+    BackupError::Diverged(destination.url().to_string())
 }
 
 #[cfg(test)]

@@ -105,7 +105,7 @@ impl Scheduler<'_> {
             Err(error) => {
                 self.report(Some(&error));
                 let is_lagging = self.progress.role == Role::Substitute && matches!(error, BackupError::Cancelled);
-                let is_revoked = is_lagging || matches!(error, BackupError::Foreign(_));
+                let is_revoked = is_lagging || error.is_foreign();
                 self.progress.is_revoked.fetch_or(is_revoked, Ordering::AcqRel);
                 return self.listing.delay();
             }
@@ -300,11 +300,11 @@ impl Scheduler<'_> {
             .map(|batch| batch.time_ms)
             .filter(|time_ms| (now_ms..now_ms + MAX_SKEW_MS).contains(time_ms));
         let name = (survey.catalog.last_sequence + 1, time_ms.unwrap_or(now_ms));
-        let spooled = Spooled::write(view, name, destination, &member.scratch, &mut member.pacer(self.progress))?;
+        let spooled = Spooled::write(view, name, &destination, &member.scratch, &mut member.pacer(self.progress))?;
         let (revision, bytes) = (spooled.name.point.revision, spooled.bytes());
         destination.tips.insert(Object::Full(spooled.name), spooled.tip);
         *member.in_flight.lock() = Some(spooled.name);
-        let uploaded = spooled.upload(destination, &mut |name, object| self.upload_patiently(name, &object));
+        let uploaded = spooled.upload(&destination, &mut |name, object| self.upload_patiently(name, &object));
         *member.in_flight.lock() = None;
         uploaded?;
         tracing::info!(revision, bytes, seconds = begun.elapsed().as_secs(), reason, "full backup written");
@@ -340,7 +340,7 @@ impl Scheduler<'_> {
         });
         let live = end.and_then(|end| member.node.reader.hash(Some(end.revision)).ok());
         let mut verification = verify(
-            member.destination(),
+            &member.destination(),
             catalog,
             VERIFIED_OBJECTS,
             &scratch,
@@ -349,7 +349,7 @@ impl Scheduler<'_> {
         if let Some((_, live)) = live {
             verification.compare_with_cluster(live);
         }
-        verification.record(member.destination())?;
+        verification.record(&member.destination())?;
         let (point, _) = verification.result.inspect_err(|error| {
             tracing::error!(%error, "backup verification failed, a new full backup follows");
             member.update(|status| status.verification_error = Some(error.to_string()));

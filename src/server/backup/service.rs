@@ -2,14 +2,15 @@
 //! graceful shutdown, every member uploads the changes that the backup lacks.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::destination::Destination;
+use super::location::Location;
 use super::member::{Backoff, BackupContext, Cursor, Progress, Role, sleep, sleep_unless};
 use super::rebuild::scratch_directory;
 use super::standby::Standby;
@@ -41,11 +42,15 @@ impl Service {
             .backup
             .get_or_init(|| Arc::new(BackupShared::new(config.backup.buffer_bytes)))
             .clone();
+        let destination = Arc::new(destination);
         let member = Arc::new(BackupContext {
             node,
             shared,
-            top: destination,
-            own_directory: OnceLock::new(),
+            top: destination.clone(),
+            location: Mutex::new(Location {
+                directory: None,
+                destination,
+            }),
             config: config.backup.clone(),
             scratch,
             min_free_disk: config.limits.min_free_disk,
@@ -124,8 +129,8 @@ fn upload(member: &BackupContext, current: &Current) {
                 run(member, role, cursor, current);
                 sleep_unless(backoff.delay(), has_changed);
             }
-            // These errors need an operator.
-            Err(BackupError::Foreign(_) | BackupError::WrongKey { .. }) => {
+            // These errors need an operator or a leader.
+            Err(BackupError::Foreign(_) | BackupError::Diverged(_) | BackupError::WrongKey { .. }) => {
                 member.forget_backup();
                 sleep_unless(scheduler::check_interval(member), has_changed);
             }

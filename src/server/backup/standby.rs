@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::BackupError;
+use super::location::{self, Location};
 use super::member::{BackupContext, Role};
-use super::owner;
 use super::scheduler::{SURVEY_INTERVALS, check_interval, publish_verification};
+use super::{BackupError, owner};
 use crate::raft_loop::OwnerId;
 
 /// The checks of one member.
@@ -47,7 +47,7 @@ impl Standby<'_> {
             result => result,
         };
         self.member.report(|status| &mut status.maintenance_error, result.as_ref().err());
-        if matches!(result, Err(BackupError::Foreign(_))) {
+        if result.as_ref().is_err_and(BackupError::is_foreign) {
             self.member.forget_backup();
         }
         match result {
@@ -60,21 +60,17 @@ impl Standby<'_> {
     fn compare(&mut self, uploader: u64, reported: OwnerId) -> Result<(), BackupError> {
         let member = self.member;
         // A record that this member has read before needs no listing.
-        if *member.shared.owner.lock() != Some(reported) {
-            member.locate()?;
-        }
-        let destination = member.destination();
-        match owner::read(destination, reported.generation) {
-            Ok(record) if record.process == reported.process => {}
-            // Only a missing or altered record shows that this is another destination.
-            Ok(_) | Err(BackupError::Corrupted { .. }) => {
+        let is_known = *member.shared.owner.lock() == Some(reported);
+        let current = member.location.lock().clone();
+        if !is_known || with_record(vec![current], reported)?.is_none() {
+            let Some(location) = with_record(location::histories(member)?, reported)? else {
                 return Err(BackupError::Foreign(format!(
                     "{} on this member lacks the backup that member {uploader} writes: set backup.url to the same bucket or shared \
                      directory on all members",
-                    destination.url()
+                    member.top.url()
                 )));
-            }
-            Err(error) => return Err(error),
+            };
+            member.follow(location)?;
         }
         *member.shared.owner.lock() = Some(reported);
         if self
@@ -96,12 +92,25 @@ impl Standby<'_> {
         if matches!(member.role(), Some(Role::Leader(_))) || !is_published {
             return Err(BackupError::Cancelled);
         }
-        member.locate()?;
-        let survey = member.survey(Role::Substitute, u64::MAX)?;
+        let (_, survey) = location::find(member, Role::Substitute)?;
         publish_verification(member, &survey.catalog);
         if !member.shared.status.lock().is_uploader {
             member.set_restorable(survey.end.map(|end| (end.index, end.revision)));
         }
         Ok(())
     }
+}
+
+/// Returns the first location that has the owner record.
+fn with_record(locations: Vec<Location>, reported: OwnerId) -> Result<Option<Location>, BackupError> {
+    let mut failure = None;
+    for location in locations {
+        match owner::read(&location.destination, reported.generation) {
+            Ok(record) if record.process == reported.process => return Ok(Some(location)),
+            // Only a missing or altered record shows that this is another destination.
+            Ok(_) | Err(BackupError::Corrupted { .. }) => {}
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    failure.map_or(Ok(None), Err)
 }

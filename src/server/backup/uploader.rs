@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use prost::Message as _;
 
-use super::BackupError;
 use super::envelope::Compressed;
 use super::history::Tip;
 use super::member::{Backoff, BackupContext, Cursor, POLL, Progress, Role, sleep, sleep_unless};
 use super::names::{ChangesName, Object, Point};
 use super::records::{ChangesRecord, encode_hash};
 use super::throttle::Lane;
+use super::{BackupError, location};
 use crate::raft_loop::{AppliedBatch, CheckState, Dropped};
 
 /// Claims the destination, and returns the position at which the upload continues.
@@ -24,13 +24,13 @@ pub(super) fn attach(member: &BackupContext, role: Role) -> Result<Cursor, Backu
         // The member publishes its incarnation shortly after its first start.
         return Err(BackupError::Cancelled);
     }
-    member.locate()?;
-    let survey = member.survey(role, u64::MAX)?;
+    let (location, survey) = location::find(member, role)?;
     // A cluster that was created by mistake must not claim the destination, and a stopping member can only continue a backup.
     let can_begin = node.cluster_check.report().state == CheckState::Serving && !member.is_stopping();
     if !can_begin && survey.end.is_none() {
         return Err(BackupError::Cancelled);
     }
+    member.move_to(location);
     if !member.is_stopping() {
         member.claim(role, &survey.owner, false).inspect_err(|error| {
             if matches!(error, BackupError::Unavailable(_)) {

@@ -1,5 +1,6 @@
 //! Failures of the destination, of the uploader and of the configuration.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
@@ -32,8 +33,8 @@ async fn directory_backup_survives_kills_and_changes_of_leaders_members_and_user
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_one_of_two_copies_of_a_cluster_continues_the_backup() {
-    let store = Store::directory();
+async fn two_copies_of_a_cluster_get_separate_backups() {
+    let mut store = Store::directory();
     let mut cluster = Cluster::start(store.configure(Setup::of(1))).await;
     caught_up(&cluster).await;
     cluster.node(1).kill();
@@ -42,19 +43,20 @@ async fn only_one_of_two_copies_of_a_cluster_continues_the_backup() {
     copy.drop_args("--join");
     copy_dir(&original, &copy.data_dir);
     cluster.nodes.iter_mut().for_each(|node| node.start());
-    let reports = async || {
-        let mut errors = Vec::new();
-        for url in cluster.urls() {
-            let status: serde_json::Value = cluster.http.get(format!("{url}/status")).send().await.ok()?.json().await.ok()?;
-            errors.push(
-                status["backup"]["error"]
-                    .as_str()
-                    .is_some_and(|error| error.contains("another copy")),
-            );
-        }
-        (errors[0] != errors[1]).then_some(())
-    };
-    eventually("one of the copies to report the other", SOON, reports).await;
+    let mut ends = BTreeSet::new();
+    for value in ["original", "copy"] {
+        cluster.ready(1).await;
+        put(&cluster, "k", value).await;
+        ends.insert(live_hash(&cluster, None).await);
+        cluster.nodes.swap(0, 1);
+    }
+    let cluster_id = cluster.status(1).await["cluster_id"].as_str().unwrap().to_owned();
+    eventually("a backup of each copy", SOON, async || {
+        let first = store.restore_cluster(&format!("{cluster_id}-1")).await.ok()?;
+        let second = store.restore_cluster(&format!("{cluster_id}-2")).await.ok()?;
+        (BTreeSet::from([first, second]) == ends).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

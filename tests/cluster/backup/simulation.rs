@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually};
+use metcd_harness::{Cluster, SOON, Setup, assert_contains, copy_dir, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -221,18 +221,16 @@ impl World {
         let compacted = async || (self.cluster.call(Method::POST, 1, "/v1/compact", compact.clone()).await.0 == 200).then_some(());
         eventually("the compaction", SOON, compacted).await;
         self.store.bucket().overloaded = 0;
-        let is_refused = eventually("an error or an upload", REACTION, async || {
-            let is_refused = self
-                .statuses()
-                .await
-                .iter()
-                .any(|status| status["error"].to_string().contains("unused prefix"));
-            (is_refused || self.is_reported_safe().await).then_some(is_refused)
-        })
-        .await;
-        self.check_listed_moments(&self.store.frozen().await).await;
-        if is_refused {
-            // The remedy of the message.
+        eventually("an upload", REACTION, async || self.is_reported_safe().await.then_some(())).await;
+        let is_later = |name: &str| name.split('/').next().is_some_and(|first| first.ends_with("-2"));
+        let has_forked = self.store.bucket().objects.keys().any(|name| is_later(name));
+        if has_forked {
+            assert_contains(&restore(&self.store.frozen().await, &[]).await.unwrap_err(), &["one of the URLs"]);
+            self.store.bucket().objects.retain(|name, _| is_later(name));
+        }
+        self.check(false).await;
+        if has_forked {
+            // The other steps expect the backup at the top level.
             self.kill_all();
             *self.store.bucket() = Content::default();
             self.start_all().await;

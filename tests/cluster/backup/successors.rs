@@ -1,6 +1,6 @@
-//! Later clusters in the destination of their predecessor.
+//! Later clusters and histories in the destination of their predecessor.
 
-use metcd_harness::{Cluster, Setup};
+use metcd_harness::{Cluster, SOON, Setup, assert_contains, copy_dir, eventually};
 
 use super::store::Store;
 use super::{caught_up, live_hash, put, status_where};
@@ -138,4 +138,65 @@ async fn later_clusters_need_neither_the_key_nor_the_objects_of_the_first() {
     let restarted = write(&mut cluster, "restarted").await;
     assert!(store.top_level().await.is_empty());
     assert_eq!(store.restore(&[]).await, Ok(restarted.end));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_rollback_of_all_members_continues_the_backup_in_a_directory() {
+    let mut store = Store::directory();
+    let mut cluster = Cluster::start(store.configure(Setup::of(3))).await;
+    let cluster_id = cluster.status(1).await["cluster_id"].as_str().unwrap().to_owned();
+    let history = |number: usize| format!("{cluster_id}-{number}");
+    caught_up(&cluster).await;
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    for node in &cluster.nodes {
+        copy_dir(&node.data_dir, &node.data_dir.with_extension("copy"));
+    }
+    let mut ends = Vec::new();
+    for (number, value) in (1..).zip(["abandoned", "abandoned again", "current"]) {
+        for node in &mut cluster.nodes {
+            node.kill();
+        }
+        for node in &mut cluster.nodes {
+            std::fs::remove_dir_all(&node.data_dir).unwrap();
+            copy_dir(&node.data_dir.with_extension("copy"), &node.data_dir);
+            node.start();
+        }
+        put(&cluster, "k", value).await;
+        let end = live_hash(&cluster, None).await;
+        let is_stored = async || (store.restore_cluster(&history(number)).await.as_ref() == Ok(&end)).then_some(());
+        eventually("the backup of the new history", SOON, is_stored).await;
+        ends.push(end);
+    }
+
+    // Another leader and a restarted member find the directory.
+    let (objects, leader) = (store.top_level().await, cluster.leader().await);
+    cluster.node(leader).kill();
+    cluster.node(leader).start();
+    put(&cluster, "k", "later").await;
+    caught_up(&cluster).await;
+    ends[2] = live_hash(&cluster, None).await;
+    for id in cluster.ids() {
+        let is_sound = async || {
+            let status = &cluster.status(id).await["backup"];
+            (status["error"].is_null() && status["revision"] == ends[2].0).then_some(())
+        };
+        eventually("each member to report the backup", SOON, is_sound).await;
+    }
+    assert_eq!(store.top_level().await, objects);
+    for (number, end) in (1..).zip(&ends) {
+        assert_eq!(store.restore_cluster(&history(number)).await.as_ref(), Ok(end));
+    }
+
+    let url = cluster.url(1);
+    for error in [
+        store.restore(&[]).await.unwrap_err(),
+        store.restore_cluster(&cluster_id).await.unwrap_err(),
+        store
+            .backup("restore", &["--prefix=k", "--revision=2", "--into", &url])
+            .await
+            .unwrap_err(),
+    ] {
+        assert_contains(&error, &["3 clusters or histories", &history(1), &history(2), &history(3)]);
+    }
+    assert_eq!(store.backup("verify", &["--endpoints", &url]).await.unwrap()["hash"], ends[2].1);
 }

@@ -31,7 +31,7 @@ pub(crate) enum BackupCommand {
 #[derive(Debug, Args)]
 struct SourceArgs {
     /// s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or a directory. URL/CLUSTER_ID selects one of several
-    /// clusters [default: backup.url].
+    /// clusters, and URL/CLUSTER_ID-NUMBER one of its histories [default: backup.url].
     url: Option<String>,
     /// File with the encryption key [default: backup.key_file].
     #[arg(long, value_name = "FILE")]
@@ -60,7 +60,7 @@ impl SourceArgs {
             Found::One(destination) => *destination,
             Found::Several(mut backups) => {
                 warn(&format!(
-                    "note: {url} has the backups of {} clusters, the newest last:",
+                    "note: {url} has the backups of {} clusters or histories, the newest last:",
                     backups.len()
                 ));
                 backups.iter().for_each(|backup| warn(&format!("  {backup}")));
@@ -83,12 +83,12 @@ fn newest(backups: &[ClusterBackup]) -> usize {
     backups.len().saturating_sub(1)
 }
 
-/// Selects the backup of the cluster at the endpoints. The rehearsal of a restore can have a newer one.
+/// Selects the newest backup of the cluster at the endpoints. The rehearsal of a restore can have a newer one.
 fn of_running_cluster(client: &ClientArgs, backups: &[ClusterBackup]) -> Result<usize, CliError> {
     let status = runtime()?.block_on(client.session()?.client.status())?;
     let running = status["cluster_id"].as_str().unwrap_or_default();
     let is_running = |backup: &ClusterBackup| backup.cluster_id.is_some_and(|id| format!("{id:016x}") == running);
-    backups.iter().position(is_running).ok_or_else(|| {
+    backups.iter().rposition(is_running).ok_or_else(|| {
         CliError::Failed(format!(
             "none of these backups belongs to the cluster {running} at the endpoints: check the endpoints, or repeat the command with one \
              of the URLs above"

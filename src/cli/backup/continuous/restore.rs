@@ -101,11 +101,16 @@ pub(super) fn run(client: &ClientArgs, args: &RestoreArgs, interrupt: &Interrupt
     let config = args.config.load_for(args.source.used_keys())?.config;
     let choose = |backups: &[ClusterBackup]| {
         // The newest cluster can be a rehearsal, or an empty cluster that was started by mistake. An older one lacks the latest writes.
+        let ambiguous = || CliError::failed("the URL does not identify one history: repeat the command with one of the URLs above");
         if !args.online.has_prefix() {
-            let problem = "the URL does not identify one cluster: repeat the command with one of the URLs above";
-            return Err(CliError::Failed(problem.to_owned()));
+            return Err(ambiguous());
         }
-        of_running_cluster(&args.online.redirected(client), backups)
+        let chosen = of_running_cluster(&args.online.redirected(client), backups)?;
+        // The histories of a cluster repeat revisions and times.
+        if backups[..chosen].iter().any(|other| other.cluster_id == backups[chosen].cluster_id) {
+            return Err(ambiguous());
+        }
+        Ok(chosen)
     };
     let destination = args.source.open(&config.backup, &choose)?;
     let target = args.online.target();

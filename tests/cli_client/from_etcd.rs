@@ -216,6 +216,26 @@ fn history_of_the_target_is_compacted_only_after_a_confirmation_and_keeps_overwr
 }
 
 #[test]
+fn source_that_passes_the_compacted_revision_needs_a_jump_before_the_cutover() {
+    for args in [&[][..], &["--yes"]] {
+        let (source, target) = (Server::start(), Server::start());
+        source.ok(&["put", "a", "1"]);
+        post(&target, "/v1/compact", r#"{"revision":3,"leap":true}"#);
+        let import = Import::start(&source, &target, args);
+        import.says("all keys are copied");
+        source.put_each(&["b", "c"], "1");
+        let done = import.switch();
+        if args.is_empty() {
+            done.reports(1, &["would miss events", "--yes"]);
+            assert_eq!(done.text(), "");
+        } else {
+            assert_eq!(done.code, 0, "{}", done.stderr);
+            assert_contains(&target.metcd(&["get", "a", "--revision", "4"]).stderr, &["compacted"]);
+        }
+    }
+}
+
+#[test]
 fn killed_import_is_resumed_without_a_confirmation() {
     let (source, target) = (Server::start(), Server::start());
     source.ok(&["put", "a", "1"]);

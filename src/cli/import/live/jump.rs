@@ -42,14 +42,24 @@ impl Jump {
         Ok(target.leap(source.max(own) + SIZE).await.map_or_else(Jump::Failed, |()| Jump::Done))
     }
 
-    /// Returns the reason if the target has not compacted the last revision of the source.
-    pub(super) async fn problem(self, target: &Target, source: u64) -> Option<String> {
-        match self {
-            Jump::Failed(error) => Some(error.to_string()),
-            Jump::Done => (1..=source)
-                .contains(&target.compacted_revision().await)
-                .then(|| "etcd has passed the compacted revision of metcd. A repeated import jumps again".to_owned()),
+    /// Jumps again if the source has passed the compacted revision during the import. Returns the error of a rejected jump.
+    pub(super) async fn finish(self, target: &Target, source: u64, own: u64, has_yes: bool) -> Result<Option<CliError>, CliError> {
+        if let Jump::Failed(error) = self {
+            return Ok(Some(error));
         }
+        if !(1..=source).contains(&target.compacted_revision().await) {
+            return Ok(None);
+        }
+        if has_yes {
+            return Ok(target.leap(source.max(own) + SIZE).await.err());
+        }
+        if let Err(error) = target.leap(INITIAL_REVISION).await {
+            return Ok(Some(error));
+        }
+        Err(CliError::failed(
+            "etcd has passed the compacted revision of metcd, so its watchers would miss events: confirm the compaction of all history \
+             with --yes",
+        ))
     }
 }
 

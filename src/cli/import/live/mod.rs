@@ -103,7 +103,7 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str, has_yes:
         caught_up = catch_up(&mut mirror, &report, args.once, stop) => caught_up,
     };
     let result = match caught_up {
-        Ok(last) => unless_interrupted(complete(&mut mirror, last, jump)).await,
+        Ok(last) => unless_interrupted(complete(&mut mirror, last, jump, has_yes)).await,
         Err(error) => Err(error),
     };
     report.end();
@@ -282,11 +282,11 @@ struct End {
     /// Number of keys in the target.
     here: u64,
     /// The reason why the target has not compacted the revisions of the source.
-    jump_problem: Option<String>,
+    jump_problem: Option<CliError>,
 }
 
-/// Copies the remaining TTLs and checks the revision jump.
-async fn complete(mirror: &mut Mirror, mut last: Last, jump: Jump) -> Result<End, CliError> {
+/// Copies the remaining TTLs and completes the revision jump.
+async fn complete(mirror: &mut Mirror, mut last: Last, jump: Jump, has_yes: bool) -> Result<End, CliError> {
     loop {
         mirror.leases.clone().copy_remaining_ttls(&mut mirror.source, &mirror.target).await;
         if !mirror.look_for_lost_keys() {
@@ -298,8 +298,10 @@ async fn complete(mirror: &mut Mirror, mut last: Last, jump: Jump) -> Result<End
         start: Some(mirror.scope.wanted.start.to_vec()),
         end: mirror.scope.wanted.bound().map(|end| end.to_vec()),
     };
-    let (here, _) = mirror.target.count(&range).await?;
-    let jump_problem = jump.problem(&mirror.target, last.revision.cast_unsigned()).await;
+    let (here, revision) = mirror.target.count(&range).await?;
+    let jump_problem = jump
+        .finish(&mirror.target, last.revision.cast_unsigned(), revision, has_yes)
+        .await?;
     Ok(End { last, here, jump_problem })
 }
 

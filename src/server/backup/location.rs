@@ -62,21 +62,20 @@ pub(super) fn find(member: &BackupContext, role: Role) -> Result<(Location, Surv
     let found: Result<(Location, Survey), BackupError> = survey(newest);
     let needs_search = match &found {
         Ok((_, survey)) => survey.end.is_none(),
-        Err(error) => matches!(error, BackupError::Diverged(_)),
+        Err(error) => !is_inconclusive(error),
     };
     if !needs_search {
         return found;
     }
-    // The newest history can be that of a clone.
+    // The newest history can be that of a clone, also with a retired key or archived objects.
     for location in older {
         match survey(location) {
             Ok(own) if own.1.end.is_some() => return Ok(own),
-            // These errors leave the question open, and must not cause a new directory.
-            Err(error @ (BackupError::Unavailable(_) | BackupError::Local(_) | BackupError::Cancelled)) => return Err(error),
+            Err(error) if is_inconclusive(&error) => return Err(error),
             Ok(_) | Err(_) => {}
         }
     }
-    if found.is_ok() || role == Role::Substitute {
+    if !matches!(found, Err(BackupError::Diverged(_))) || role == Role::Substitute {
         return found;
     }
     // A deposed leader must not start a directory that its successor does not use.
@@ -88,4 +87,9 @@ pub(super) fn find(member: &BackupContext, role: Role) -> Result<(Location, Surv
     let number = last.unwrap_or(ClusterDirectory::FIRST).saturating_add(1);
     let next = ClusterDirectory::of(member.node.reader.cluster_id()).numbered(number);
     survey(&Location::of(member, Some(next)))
+}
+
+/// Returns whether a later attempt can have another result. Such an error must not change the directory.
+fn is_inconclusive(error: &BackupError) -> bool {
+    matches!(error, BackupError::Unavailable(_) | BackupError::Local(_) | BackupError::Cancelled)
 }

@@ -200,3 +200,23 @@ async fn each_rollback_of_all_members_continues_the_backup_in_a_directory() {
     }
     assert_eq!(store.backup("verify", &["--endpoints", &url]).await.unwrap()["hash"], ends[2].1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn later_history_with_a_retired_key_does_not_stop_the_backup_of_the_original() {
+    let mut store = Store::directory().encrypted();
+    let mut cluster = Cluster::prepare(store.configure(Setup::of(1))).await;
+    write(&mut cluster, "retired key").await;
+    cluster.wipe(1);
+    let retired = store.dir.path().join("retired");
+    copy_dir(store.url.as_ref(), &retired);
+    for name in store.top_level().await.keys() {
+        store.replace(name, None).await;
+    }
+    std::fs::write(store.key_file.as_ref().unwrap(), metcd(&["cert", "secret"])).unwrap();
+    let cluster_id = write(&mut cluster, "before the clone").await.cluster_id;
+
+    cluster.node(1).kill();
+    copy_dir(&retired, store.url_of(&format!("{cluster_id}-2")).as_ref());
+    let later = write(&mut cluster, "after the clone").await;
+    assert_eq!(store.restore_cluster(&format!("{cluster_id}-1")).await, Ok(later.end));
+}

@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use metcd_client::{Client, ClientError, Condition, Outcome, PutOptions, delete_operation, put_operation};
+use metcd_client::{Client, ClientError, Condition, Outcome, PutOptions};
 use metcd_server::api::MAX_KEY_BYTES;
-use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::wire::{Comparison, Field, Operation, Txn, comparison};
 
 /// Keys per batch, below the default of `limits.max_txn_ops` with etcd's flags and before 0.9.0.
-const BATCH_KEYS: usize = 100;
+pub(in crate::cli) const BATCH_KEYS: usize = 100;
 /// Bytes per batch, below the default of `limits.max_request_bytes` even if JSON escapes every byte.
 const BATCH_BYTES: usize = 1 << 20;
 /// Concurrent puts with a TTL, which transactions do not support.
@@ -76,41 +78,36 @@ impl<T> Write<T> {
         Ok(())
     }
 
-    pub(super) fn comparison(&self) -> Option<Value> {
+    pub(super) fn comparison(&self) -> Option<Comparison<'_>> {
         Some(has_revision(&self.key, self.expected_revision?))
     }
 
     /// Returns `None` if a transaction cannot express the change.
-    pub(super) fn operation(&self) -> Option<Value> {
+    pub(super) fn operation(&self) -> Option<Operation<'_>> {
+        let key = Field::new("key", &self.key[..]);
         match &self.change {
-            Change::Delete => Some(delete_operation(&self.key)),
+            Change::Delete => Some(Operation::Delete(key)),
             Change::Expiring { .. } => None,
-            Change::Put { value, lease } => {
-                let mut operation = put_operation(&self.key, value);
-                if *lease != 0 {
-                    operation["put"]["lease"] = lease.to_string().into();
-                }
-                Some(operation)
-            }
+            Change::Put { value, lease } => Some(Operation::Put {
+                key,
+                value: Field::new("value", &value[..]),
+                lease: (*lease != 0).then(|| lease.to_string()),
+            }),
         }
     }
 }
 
 /// Returns the comparison of a key's `mod_revision`, which is 0 if the key does not exist.
-pub(in crate::cli) fn has_revision(key: &[u8], revision: u64) -> Value {
+pub(in crate::cli) fn has_revision(key: &[u8], revision: u64) -> Comparison<'_> {
     comparison(key, "mod_revision", "=", revision)
-}
-
-pub(super) fn comparison(key: &[u8], target: &str, op: &str, value: u64) -> Value {
-    let mut comparison = json!({"target": target, "op": op, "value": value});
-    metcd_client::v1::set_bytes(&mut comparison, "key", key);
-    comparison
 }
 
 /// Writes of distinct keys, which can be applied in any order.
 #[derive(Debug)]
 pub(crate) struct Batch<T> {
     writes: Vec<Write<T>>,
+    /// The hashes of the added keys. A collision only ends the batch early.
+    hashes: Vec<u64>,
     bytes: usize,
 }
 
@@ -118,6 +115,7 @@ impl<T> Default for Batch<T> {
     fn default() -> Batch<T> {
         Batch {
             writes: Vec::new(),
+            hashes: Vec::new(),
             bytes: 0,
         }
     }
@@ -137,9 +135,17 @@ impl<T> Batch<T> {
     /// Adds a write. If the batch is full or contains the key, returns the earlier writes, which the caller must send first.
     #[must_use]
     pub(crate) fn push(&mut self, write: Write<T>) -> Option<Batch<T>> {
-        let is_full = self.writes.len() == BATCH_KEYS || (!self.writes.is_empty() && self.bytes + write.bytes() > BATCH_BYTES);
-        let earlier = (is_full || self.writes.iter().any(|other| other.key == write.key)).then(|| std::mem::take(self));
+        self.push_up_to(BATCH_KEYS, write)
+    }
+
+    /// Like [`push`](Self::push), with another limit than [`BATCH_KEYS`].
+    #[must_use]
+    pub(in crate::cli) fn push_up_to(&mut self, max_keys: usize, write: Write<T>) -> Option<Batch<T>> {
+        let is_full = self.writes.len() >= max_keys || (!self.writes.is_empty() && self.bytes + write.bytes() > BATCH_BYTES);
+        let hash = xxh3_64(&write.key);
+        let earlier = (is_full || self.hashes.contains(&hash)).then(|| std::mem::take(self));
         self.bytes += write.bytes();
+        self.hashes.push(hash);
         self.writes.push(write);
         earlier
     }
@@ -221,10 +227,13 @@ impl BatchWriter {
         if writes.len() >= self.rejected_keys.load(Ordering::Relaxed) || bytes >= self.rejected_bytes.load(Ordering::Relaxed) {
             return Ok(false);
         }
-        let comparisons: Vec<Value> = writes.iter().filter_map(|write| write.comparison()).collect();
-        let operations: Vec<Value> = writes.iter().filter_map(|write| write.operation()).collect();
-        let txn = json!({"compare": comparisons, "then": operations});
-        let error = match outlast_compaction(|| self.client.txn(&txn)).await {
+        let text = Txn {
+            compare: &Vec::from_iter(writes.iter().filter_map(|write| write.comparison())),
+            then: Vec::from_iter(writes.iter().filter_map(|write| write.operation())),
+            ..Txn::default()
+        }
+        .text()?;
+        let error = match outlast_compaction(|| self.client.txn_text(text.clone())).await {
             Ok(response) => return Ok(response["succeeded"] == true),
             Err(error) => error,
         };

@@ -3,15 +3,14 @@
 //! A comparison of a range finds each put, but no deletion, because a missing key has no revision. No condition tests a count. The guard
 //! of a prefix therefore also compares each key that must remain.
 
-use metcd_client::v1::set_bytes;
 use metcd_client::{ClientError, KeyValue, Outcome, Range};
 use metcd_core::state::command::KeySpan;
 use metcd_server::api::MAX_KEY_BYTES;
-use serde_json::{Value, json};
 
-use super::batch::{Write, comparison, is_too_large};
+use super::batch::{Write, is_too_large};
 use super::show::Effect;
 use super::space::Shortfall;
+use super::wire::{Comparison, Field, Operation, Txn, comparison};
 use crate::cli::CliError;
 use crate::cli::client::Session;
 
@@ -31,24 +30,21 @@ pub(in crate::cli) enum Attempt {
 }
 
 /// Applies the writes if all comparisons are true.
-pub(in crate::cli) async fn apply(session: &Session, guard: &[Value], writes: &[Write<Effect>]) -> Result<Attempt, CliError> {
-    let mut txn = txn_of(writes.iter().filter_map(Write::operation));
-    txn["compare"] = guard.into();
-    send(session, &txn).await
+pub(in crate::cli) async fn apply(session: &Session, compare: &[Comparison<'_>], writes: &[Write<Effect>]) -> Result<Attempt, CliError> {
+    let txn = txn_of(writes.iter().filter_map(Write::operation));
+    send(session, Txn { compare, ..txn }).await
 }
 
-/// Moves the operations into a transaction. `json!` would copy them.
-fn txn_of(operations: impl IntoIterator<Item = Value>) -> Value {
-    Value::from_iter([("then", Value::from_iter(operations))])
-}
-
-fn operation_of(txn: Value) -> Value {
-    Value::from_iter([("txn", txn)])
+fn txn_of<'a>(operations: impl IntoIterator<Item = Operation<'a>>) -> Txn<'a> {
+    Txn {
+        then: Vec::from_iter(operations),
+        ..Txn::default()
+    }
 }
 
 /// The idempotency key of the transaction makes a retry return the first result.
-async fn send(session: &Session, txn: &Value) -> Result<Attempt, CliError> {
-    let error = match session.client.txn(txn).await {
+async fn send(session: &Session, txn: Txn<'_>) -> Result<Attempt, CliError> {
+    let error = match session.client.txn_text(txn.text()?).await {
         Ok(response) => match (response["succeeded"].as_bool(), response["revision"].as_u64()) {
             (Some(true), Some(revision)) => return Ok(Attempt::Applied { revision }),
             (Some(false), _) => return Ok(Attempt::Conflict),
@@ -66,14 +62,17 @@ async fn send(session: &Session, txn: &Value) -> Result<Attempt, CliError> {
 /// Returns an operation that rejects its whole transaction with `future_revision` unless all comparisons are true.
 ///
 /// A false comparison of a nested transaction only selects its `else`, so that branch reads a revision that never exists.
-fn nest(comparisons: &[Value], readable_key: &[u8]) -> Value {
-    let mut get = json!({"revision": i64::MAX});
-    set_bytes(&mut get, "key", readable_key);
-    let leaf = |part| json!({"txn": {"compare": part, "else": [{"get": get}]}});
-    let branch = |part: &mut [Value]| operation_of(txn_of(part.iter_mut().map(Value::take)));
+fn nest<'a>(comparisons: &'a [Comparison<'a>], readable_key: &'a [u8]) -> Operation<'a> {
+    let leaf = |compare| {
+        let (key, revision) = (Field::new("key", readable_key), i64::MAX);
+        let (then, or_else) = (Vec::new(), vec![Operation::Get { key, revision }]);
+        Operation::Txn(Txn { compare, then, or_else })
+    };
     let mut level = Vec::from_iter(comparisons.chunks(LEAF_COMPARISONS).map(leaf));
     while level.len() > 1 {
-        level = level.chunks_mut(BRANCHES).map(branch).collect();
+        let mut lower = level.into_iter();
+        let branches = 0..lower.len().div_ceil(BRANCHES);
+        level = branches.map(|_| Operation::Txn(txn_of(lower.by_ref().take(BRANCHES)))).collect();
     }
     level.swap_remove(0)
 }
@@ -117,14 +116,14 @@ impl PrefixGuard {
                 attempt @ (Attempt::Applied { .. } | Attempt::Conflict | Attempt::TooLarge(_)) => return Ok(attempt),
             }
         }
-        let nested = nest(&std::mem::take(&mut guard), &[prefix, b"0"].concat());
+        let readable_key = [prefix, b"0"].concat();
         // As siblings, the guard and the writes do not share the limit.
-        let writes = operation_of(txn_of(writes.iter().filter_map(Write::operation)));
-        send(session, &txn_of([nested, writes])).await
+        let writes = Operation::Txn(txn_of(writes.iter().filter_map(Write::operation)));
+        send(session, txn_of([nest(&guard, &readable_key), writes])).await
     }
 
     /// Returns a comparison for each range between the keys with a lease.
-    fn no_put_after(&self, prefix: &[u8], revision: u64) -> Vec<Value> {
+    fn no_put_after(&self, prefix: &[u8], revision: u64) -> Vec<Comparison<'_>> {
         let starts = [Some(prefix.to_vec())]
             .into_iter()
             .chain(self.leased.iter().map(|key| key_after(key)));
@@ -132,10 +131,13 @@ impl PrefixGuard {
         let ends = self.leased.iter().map(|key| Some(&key[..])).chain([last_end.as_deref()]);
         let of_range = |(start, end): (Option<Vec<u8>>, Option<&[u8]>)| {
             let start = start.filter(|start| end.is_none_or(|end| &start[..] < end))?;
-            let mut comparison = json!({"target": "mod_revision", "op": "<", "value": revision + 1});
-            set_bytes(&mut comparison, "start", &start);
-            end.into_iter().for_each(|end| set_bytes(&mut comparison, "end", end));
-            Some(comparison)
+            Some(Comparison {
+                target: "mod_revision",
+                op: "<",
+                value: revision + 1,
+                first: Field::new("start", start),
+                end: end.map(|end| Field::new("end", end.to_vec())),
+            })
         };
         starts.zip(ends).filter_map(of_range).collect()
     }

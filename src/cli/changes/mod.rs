@@ -8,3 +8,4 @@ pub(super) mod guard;
 pub(super) mod moment;
 pub(super) mod show;
 pub(super) mod space;
+pub(super) mod wire;

@@ -52,7 +52,10 @@ impl<R: BufRead> Flat<R> {
     fn unquoted<'a>(&mut self, text: &'a str, is_shell: bool) -> Result<&'a str, InputError> {
         // The value of `NAME=# text` is `#` in a shell, and empty in most libraries.
         let is_bare_comment = text.starts_with("# ") || text.starts_with("#\t");
-        let start = text.find(" #").into_iter().chain(text.find("\t#")).min();
+        let start = text
+            .match_indices('#')
+            .find_map(|(at, _)| text[..at].strip_suffix([' ', '\t']))
+            .map(str::len);
         let (value, comment) = text.split_at(if is_bare_comment { 0 } else { start.unwrap_or(text.len()) });
         let is_spaced = |comment: &str| comment.is_empty() || comment.starts_with(char::is_whitespace);
         if is_bare_comment || !is_spaced(comment.trim_start().trim_start_matches('#')) {
@@ -120,7 +123,8 @@ impl<R: BufRead> Flat<R> {
 
 /// Returns the rest of a line that starts with `export`, `declare -x` or a similar command.
 fn without_keyword(line: &str) -> Result<Option<&str>, &'static str> {
-    let Some(("export" | "declare" | "typeset" | "readonly", mut rest)) = line.split_once([' ', '\t']) else {
+    let after_keyword = |keyword| line.strip_prefix(keyword)?.strip_prefix([' ', '\t']);
+    let Some(mut rest) = ["export", "declare", "typeset", "readonly"].into_iter().find_map(after_keyword) else {
         return Ok(None);
     };
     while let Some((option, after)) = rest.trim_start().strip_prefix('-').and_then(|rest| rest.split_once([' ', '\t'])) {

@@ -96,7 +96,11 @@ impl<R: BufRead> Flat<R> {
             }
             let line = read.strip_suffix('\n').unwrap_or(&read);
             let line = line.strip_suffix('\r').unwrap_or(line);
-            self.ahead.extend(line.split('\r').map(str::to_owned));
+            let mut lines = line.split('\r');
+            let first_bytes = lines.next().map_or(0, str::len);
+            self.ahead.extend(lines.map(str::to_owned));
+            read.truncate(first_bytes);
+            self.ahead.push_front(read);
         }
         self.line += 1;
         Ok(self.ahead.pop_front())

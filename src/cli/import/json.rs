@@ -135,6 +135,20 @@ impl<R: BufRead> Json<R> {
     }
 
     pub(super) fn value(&mut self) -> Result<serde_json::Value, InputError> {
+        // Most values are valid and within the buffer. The end of the buffer could cut a number.
+        if matches!(self.peek()?, Some(b'"' | b'{'))
+            && let Ok(buffer) = self.input.fill_buf()
+        {
+            let mut values = serde_json::Deserializer::from_slice(buffer).into_iter::<serde_json::Value>();
+            if let Some(Ok(value)) = values.next() {
+                let count = values.byte_offset();
+                if !value.is_string() {
+                    self.line += newlines(&buffer[..count]);
+                }
+                self.input.consume(count);
+                return Ok(value);
+            }
+        }
         let text = self.text()?;
         self.parse(&text)
     }
@@ -176,7 +190,7 @@ impl<R: BufRead> Json<R> {
             let end = buffer.iter().position(|byte| extent.ends_before(*byte));
             let taken = buffer.get(..end.unwrap_or(buffer.len())).unwrap_or_default();
             text.extend_from_slice(taken);
-            self.line += taken.iter().filter(|byte| **byte == b'\n').count() as u64;
+            self.line += newlines(taken);
             let count = taken.len();
             self.input.consume(count);
             if extent.is_broken {
@@ -193,6 +207,10 @@ impl<R: BufRead> Json<R> {
             }
         }
     }
+}
+
+fn newlines(text: &[u8]) -> u64 {
+    text.iter().filter(|byte| **byte == b'\n').count() as u64
 }
 
 /// Finds the end of a value.

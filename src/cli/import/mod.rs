@@ -49,7 +49,7 @@ use self::repeats::{Overridden, Repeats};
 use self::table::TableArgs;
 use self::undo::Undo;
 use super::CliError;
-use super::changes::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
+use super::changes::batch::{BATCH_KEYS, Batch, BatchError, BatchWriter, Change, KeyResult, Write};
 use super::changes::show::Effect;
 use super::changes::space::Shortfall;
 use super::client::Session;
@@ -65,6 +65,10 @@ const ONLY_SELECTS: &str = "In this format, --prefix selects keys. Only the form
 const NOTHING_IMPORTED: &str = "no keys were imported";
 /// Number of skipped keys that are named for each cause.
 const NAMED: u64 = 10;
+/// Keys per batch of a large import, which saves flushes of the log. A quarter fits a `limits.max_txn_ops` of 128.
+const LARGE_BATCH_KEYS: usize = 500;
+/// The large batches start after this many keys, so a small import sends no request that such a limit rejects.
+const LARGE_IMPORT_KEYS: u64 = 5_000;
 /// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
 
@@ -86,7 +90,7 @@ JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequ
 truncated and the exit code is 1.
 
 Existing keys are overwritten. An entry without a ttl is skipped if it had a lease. It is also skipped, with exit code 1, if its key has \
-a lease in the cluster and you can read that key.
+a lease in the cluster and you can read that key. Without read permission, the import warns, and detaches the key from its lease.
 
 The formats env, properties, json-map and csv hold settings. If they repeat a key, only its last value is written, and a warning names \
 the key. YAML, TOML and other nested files are not converted to keys. Store such a file as one value: metcd put KEY - <FILE
@@ -681,7 +685,10 @@ impl<'a> Import<'a> {
             expected_revision: None,
             origin: number,
         };
-        if let Some(full) = self.batch.push(write) {
+        // These flags keep the current values of a batch in memory.
+        let is_large = self.read > LARGE_IMPORT_KEYS && !self.args.dry_run && !self.args.skip_unchanged;
+        let max_keys = if is_large { LARGE_BATCH_KEYS } else { BATCH_KEYS };
+        if let Some(full) = self.batch.push_up_to(max_keys, write) {
             self.write(full).await?;
         }
         self.without_value += u64::from(!has_value);

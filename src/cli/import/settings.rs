@@ -33,7 +33,9 @@ impl InputArgs {
         let mut input = Input::open(&self.file)?;
         let format = Some(self.format_of(&input, NOTHING_WRITTEN)?).filter(|format| format.has_settings());
         input.read_settings(NOTHING_WRITTEN)?;
-        let (mut warnings, mut overridden, mut settings) = (Vec::new(), Overridden::default(), HashMap::new());
+        let (mut warnings, mut overridden) = (Vec::new(), Overridden::default());
+        // `positions` has the index in `settings` and the line of each name. The order of a sorted file spares the sort its work.
+        let (mut settings, mut positions) = (Vec::<KeyValue>::new(), HashMap::new());
         let mut source = self.parse(
             format.unwrap_or(FileFormat::JsonMap),
             input.reader()?,
@@ -46,13 +48,22 @@ impl InputArgs {
             if entry.key.is_empty() || entry.ttl.is_some() || entry.had_lease {
                 return Err(invalid(InputError::new(line, "a sync needs a name, and supports no ttl or lease")));
             }
-            let key = [prefix, &entry.key].concat();
-            if let Some((earlier, _)) = settings.insert(entry.key, (line, entry.value.unwrap_or_default())) {
-                overridden.add(&key, earlier, line);
+            let (key, value) = ([prefix, &entry.key].concat(), entry.value.unwrap_or_default());
+            let (index, earlier) = positions.entry(entry.key).or_insert((settings.len(), line));
+            match settings.get_mut(*index) {
+                Some(setting) => {
+                    overridden.add(&key, std::mem::replace(earlier, line), line);
+                    setting.value = value;
+                }
+                None => settings.push(KeyValue {
+                    key,
+                    value,
+                    ..KeyValue::default()
+                }),
             }
         }
         // The fields of an export would replace all keys of the prefix.
-        let has = |names: &[&str; 2]| names.iter().all(|name| settings.contains_key(name.as_bytes()));
+        let has = |names: &[&str; 2]| names.iter().all(|name| positions.contains_key(name.as_bytes()));
         if format.is_none() && [["key", "value"], ["key", "value_base64"], ["end", "count"]].iter().any(has) {
             let name = &input.name;
             return Err(CliError::Failed(format!(
@@ -66,11 +77,6 @@ impl InputArgs {
             .into_iter()
             .chain(overridden.warnings())
             .for_each(|warning| warn(&format!("warning: {warning}")));
-        let key_value = |(name, (_, value)): (Vec<u8>, _)| KeyValue {
-            key: [prefix, &name].concat(),
-            value,
-            ..KeyValue::default()
-        };
-        Ok(settings.into_iter().map(key_value).collect())
+        Ok(settings)
     }
 }

@@ -39,8 +39,10 @@ impl Changed {
             Some(length) if !self.has_many_folders => key.split_at(length).0,
             Some(_) | None => b"",
         };
-        let prefix = self.prefixes.entry(folder.to_vec()).or_insert_with(|| key.to_vec());
-        prefix.truncate(common_prefix(prefix, key).len());
+        match self.prefixes.get_mut(folder) {
+            Some(prefix) => prefix.truncate(common_prefix(prefix, key).len()),
+            None => _ = self.prefixes.insert(folder.to_vec(), key.to_vec()),
+        }
         if self.prefixes.len() > MAX_COMMANDS {
             self.has_many_folders = true;
             std::mem::take(&mut self.prefixes).values().for_each(|prefix| self.add_key(prefix));

@@ -302,7 +302,8 @@ fn the_check_needs_only_the_write_permission_and_finds_a_missing_one() {
 
     let own = with_line_180(objects("v"), r#"{"key":"single","value":"v"}"#);
     let done = import_file(with_token(&server, &bob), &[], &own);
-    assert_eq!((done.text().as_str(), done.stderr.as_str()), ("imported 250 keys\n", ""));
+    assert_eq!((done.text().as_str(), done.stderr.lines().count()), ("imported 250 keys\n", 1));
+    assert!(done.stderr.contains("warning: leases are not checked"), "{}", done.stderr);
 }
 
 #[test]

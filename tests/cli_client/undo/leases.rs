@@ -6,6 +6,8 @@ use super::{enable_auth, prepare, revision_of};
 use crate::import::imports;
 use crate::support::{Server, advised_commands, as_printed, run, succeeds};
 
+const UNCHECKED: &str = "leases are not checked for keys without read permission";
+
 #[test]
 fn an_import_skips_and_counts_keys_with_a_lease_unless_they_get_a_ttl() {
     let server = Server::start();
@@ -62,6 +64,27 @@ fn an_import_detaches_no_existing_key_from_its_lease() {
 }
 
 #[test]
+fn the_large_batches_of_an_import_fit_each_limit_and_skip_leases() {
+    let input = String::from_iter((0..6_500).map(|number| format!("k{number:04}=1\n")));
+    // The first 4,900 keys take 49 revisions. A limit of 128 splits each of the next three batches in four.
+    for (limit, revisions) in [("max_txn_ops=10000", 53), ("max_txn_ops=128", 62)] {
+        let server = Server::start_with(&[&format!("--set=limits.{limit}")]);
+        prepare(&server, &["put k5300 live --ttl=1h", "put k6300 live --ttl=1h"]);
+        let revision = || revision_of(&server).parse::<u64>().unwrap();
+        let before = revision();
+        let done = server.metcd_with(&["import", "--format=env"], input.as_bytes());
+        assert_eq!(
+            (done.code, done.text().as_str()),
+            (1, "imported 6498 keys, 2 skipped\n"),
+            "{}",
+            done.stderr
+        );
+        assert_eq!(revision() - before, revisions);
+        assert_eq!(server.ok(&["export"]).matches(r#""value":"1""#).count(), 6_498);
+    }
+}
+
+#[test]
 fn an_unreadable_key_hides_no_lease_of_another_key() {
     let server = Server::start();
     prepare(&server, &["put app/live 1 --ttl=1h"]);
@@ -79,6 +102,27 @@ fn an_unreadable_key_hides_no_lease_of_another_key() {
         "{}",
         done.stderr
     );
+    assert_contains(&done.stderr, &[UNCHECKED]);
+}
+
+#[test]
+fn an_import_without_read_permission_warns_once_of_leases() {
+    for limit in ["max_txn_ops=128", "max_txn_ops=1"] {
+        let server = Server::start_with(&[&format!("--set=limits.{limit}")]);
+        let tokens = enable_auth(&server);
+        let root = |line: &str| succeeds(server.command().env("METCD_TOKEN", &tokens.root).args(line.split(' ')));
+        // The repeated key starts a second batch.
+        let import = |token| {
+            let input = br#"{"key":"app/a","value":"1"} {"key":"app/b","value":"1"} {"key":"app/a","value":"2"}"#;
+            let done = run(server.command().env("METCD_TOKEN", token).arg("import"), input);
+            assert_eq!((done.code, done.text().as_str()), (0, "imported 3 keys\n"), "{}", done.stderr);
+            done.stderr.matches(UNCHECKED).count()
+        };
+        assert_eq!(import(&tokens.alice), 0);
+        root("role revoke app --prefix app/");
+        root("role grant app write --prefix app/");
+        assert_eq!(import(&tokens.alice), 1);
+    }
 }
 
 #[test]

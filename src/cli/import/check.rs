@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::permissions::Permissions;
 use crate::cli::CliError;
-use crate::cli::changes::batch::{BATCH_KEYS, Batch, Change, KeyResult, Write};
+use crate::cli::changes::batch::{Batch, Change, KeyResult, Write};
 use crate::cli::changes::compare::read_keys;
 use crate::cli::changes::space::{Shortfall, Space};
 use crate::cli::client::Session;
@@ -139,9 +139,9 @@ impl Check {
 /// Adds the current versions of the written keys to `space`.
 async fn read_overwritten(session: &Session, writes: &[Write<u64>], space: &mut Space) -> Result<(), ClientError> {
     let keys = Vec::from_iter(writes.iter().map(|write| &write.key[..]));
-    for part in keys.chunks(BATCH_KEYS) {
-        let found = read_keys(session, part, None).await?;
-        found.iter().for_each(|current| space.add_overwritten(current.as_slice()));
-    }
+    read_keys(session, &keys, None)
+        .await?
+        .iter()
+        .for_each(|current| space.add_overwritten(current.as_slice()));
     Ok(())
 }

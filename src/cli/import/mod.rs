@@ -685,8 +685,9 @@ impl<'a> Import<'a> {
             expected_revision: None,
             origin: number,
         };
-        // These flags keep the current values of a batch in memory.
-        let is_large = self.read > LARGE_IMPORT_KEYS && !self.args.dry_run && !self.args.skip_unchanged;
+        // The check lets its last batch exceed the limit of the store, but a member can split a large one. A dry run and
+        // `--skip-unchanged` keep the current values of a batch in memory.
+        let is_large = self.read > LARGE_IMPORT_KEYS && matches!(self.sink, Sink::Cluster { .. }) && !self.args.skip_unchanged;
         let max_keys = if is_large { LARGE_BATCH_KEYS } else { BATCH_KEYS };
         if let Some(full) = self.batch.push_up_to(max_keys, write) {
             self.write(full).await?;

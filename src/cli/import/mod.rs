@@ -292,9 +292,11 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         import.pass(&input, true).await?;
         return import.finish();
     }
+    let mut has_spare_space = false;
     if input.is_repeatable() {
         let mut first = Import::new(session, args, format, repeats, Sink::Check(Check::new(session)));
         first.pass(&input, true).await?;
+        has_spare_space = matches!(&first.sink, Sink::Check(check) if check.has_spare_space());
         if matches!(&first.sink, Sink::Check(check) if check.needs_another_pass()) {
             Import::new(session, args, format, repeats, first.sink).pass(&input, false).await?;
         }
@@ -302,6 +304,9 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     // A repeated put has the same effect, and a full idempotency table would stop the writes of other clients.
     let writer = BatchWriter::new(session.client.clone().without_idempotency_keys());
     let mut import = Import::new(session, args, format, repeats, Sink::Cluster { writer, undo: None });
+    // The check lets its last batch exceed the limit of the store, so near that limit, the batches must be the same. `--skip-unchanged`
+    // keeps the current values of a batch in memory.
+    import.has_large_batches = has_spare_space && !args.skip_unchanged;
     let result = import.pass(&input, !input.is_repeatable()).await;
     if result.is_err()
         && let Sink::Cluster { undo: Some(undo), .. } = &import.sink
@@ -435,6 +440,7 @@ struct Import<'a> {
     repeats: Option<&'a Repeats>,
     overridden: Overridden,
     sink: Sink,
+    has_large_batches: bool,
     prefix: Vec<u8>,
     /// The input has names instead of keys, so `prefix` precedes each of them.
     adds_prefix: bool,
@@ -466,6 +472,7 @@ impl<'a> Import<'a> {
             repeats,
             overridden: Overridden::default(),
             sink,
+            has_large_batches: false,
             prefix: args.live.prefix.as_ref().map(bytes).unwrap_or_default().to_vec(),
             adds_prefix: matches!(format, FileFormat::Env | FileFormat::Properties),
             outside: 0,
@@ -685,9 +692,7 @@ impl<'a> Import<'a> {
             expected_revision: None,
             origin: number,
         };
-        // The check lets its last batch exceed the limit of the store, but a member can split a large one. A dry run and
-        // `--skip-unchanged` keep the current values of a batch in memory.
-        let is_large = self.read > LARGE_IMPORT_KEYS && matches!(self.sink, Sink::Cluster { .. }) && !self.args.skip_unchanged;
+        let is_large = self.has_large_batches && self.read > LARGE_IMPORT_KEYS;
         let max_keys = if is_large { LARGE_BATCH_KEYS } else { BATCH_KEYS };
         if let Some(full) = self.batch.push_up_to(max_keys, write) {
             self.write(full).await?;

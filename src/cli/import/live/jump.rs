@@ -2,13 +2,13 @@
 //! waiting for a future revision or receiving unrelated events.
 //!
 //! A jump compacts all history of the target. It therefore precedes the first write: overwritten values stay in the history, and a repeated
-//! import needs no further jump.
+//! import needs no further jump. Only if the source passes the compacted revision meanwhile, the import ends with another jump.
 
 use std::io::{self, IsTerminal as _};
 
 use super::target::Target;
 use crate::cli::CliError;
-use crate::cli::client::Session;
+use crate::cli::client::{Session, advice};
 use crate::cli::keys::consent;
 
 /// Size of the jump. It covers the revisions that the source creates until the cutover.
@@ -56,10 +56,11 @@ impl Jump {
         if let Err(error) = target.leap(INITIAL_REVISION).await {
             return Ok(Some(error));
         }
-        Err(CliError::failed(
-            "etcd has passed the compacted revision of metcd, so its watchers would miss events: confirm the compaction of all history \
-             with --yes",
-        ))
+        Err(CliError::Failed(format!(
+            "etcd has passed the compacted revision of metcd, so its watchers would miss events: keep the history with `{} snapshot \
+             save FILE`, and confirm its compaction with --yes",
+            advice::metcd()
+        )))
     }
 }
 

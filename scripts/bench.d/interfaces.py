@@ -30,7 +30,7 @@ PYTHON = Path(ROOT, os.environ.get("CARGO_TARGET_DIR", "target"), "tools/python.
 DRIVER = Path(__file__).with_name("interfaces_driver.py")
 # The interfaces of one language are compared with each other.
 LANGUAGES = {"curl": "C", "cli": "Rust", "rust": "Rust", "python": "Python", "asyncio": "Python", "etcdctl": "Go"}
-# The default limit of the operations in a transaction, in both servers.
+# etcd's default limit of the operations in a transaction.
 BATCH = 128
 # A cell reports the median of this many runs. Cells that use more than ENOUGH_SECONDS of CPU time have fewer runs.
 RUNS = 7

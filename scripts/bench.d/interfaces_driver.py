@@ -8,7 +8,7 @@ from itertools import islice
 
 import metcd  # type: ignore[import-not-found]
 
-# The default of `limits.max_txn_ops`.
+# etcd's default limit of the operations in a transaction.
 BATCH = 128
 write = sys.stdout.buffer.write
 

@@ -112,6 +112,23 @@ fn a_sync_reaches_its_source_and_its_revert_restores_the_earlier_state() {
 }
 
 #[test]
+fn each_format_of_settings_is_synced_in_one_revision_with_the_default_limits() {
+    let server = Server::start();
+    for (file, head, separator) in [("a.env", "", "="), ("a.properties", "", " : "), ("a.csv", "key,value\n", ",")] {
+        let lines = String::from_iter((0..300).map(|number| format!("k{number:03}{separator}{file}\n")));
+        let (dir, start) = (directory([(file, head.to_owned() + &lines)]), revision(&server));
+        server.ok(&["sync", &format!("{}/{file}", name(&dir)), "--prefix=app/"]);
+        assert_eq!((settings(&server), revision(&server)), (numbered(300, file), start + 1));
+    }
+    let reverted = server.json(&["revert", "4"]);
+    assert_eq!((&reverted["overwritten"], &reverted["revision"]), (&json!(300), &json!(5)));
+    let empty = tempfile::tempdir().unwrap();
+    server.fails_with(2, &["sync", name(&empty), "--prefix=app2", "--yes"], "--prefix app2/");
+    assert_eq!(server.json(&["sync", name(&empty), "--prefix=", "--yes"])["deleted"], 300);
+    assert_eq!(settings(&server), "");
+}
+
+#[test]
 fn a_concurrent_change_never_leaves_a_mixture() {
     let (server, other) = (Server::start(), directory([("a", "1")]));
     let only_deletes = format!("sync {} --prefix=app/", name(&other));

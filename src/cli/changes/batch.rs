@@ -135,13 +135,7 @@ impl<T> Batch<T> {
     /// Adds a write. If the batch is full or contains the key, returns the earlier writes, which the caller must send first.
     #[must_use]
     pub(crate) fn push(&mut self, write: Write<T>) -> Option<Batch<T>> {
-        self.push_up_to(BATCH_KEYS, write)
-    }
-
-    /// Like [`push`](Self::push), with another limit than [`BATCH_KEYS`].
-    #[must_use]
-    pub(in crate::cli) fn push_up_to(&mut self, max_keys: usize, write: Write<T>) -> Option<Batch<T>> {
-        let is_full = self.writes.len() >= max_keys || (!self.writes.is_empty() && self.bytes + write.bytes() > BATCH_BYTES);
+        let is_full = self.writes.len() >= BATCH_KEYS || (!self.writes.is_empty() && self.bytes + write.bytes() > BATCH_BYTES);
         let hash = xxh3_64(&write.key);
         let earlier = (is_full || self.hashes.contains(&hash)).then(|| std::mem::take(self));
         self.bytes += write.bytes();

@@ -225,16 +225,6 @@ impl Space {
         }
     }
 
-    pub(in crate::cli) fn stays_below_store_limit(&self) -> bool {
-        let mut stores = self.limits.iter().filter(|limit| limit.scope == Scope::Store);
-        stores.all(|store| {
-            store
-                .growth
-                .values()
-                .all(|growth| store.used_bytes + growth.total_bytes < store.max_bytes)
-        })
-    }
-
     /// Whether the verdict on an import depends on [the values that it overwrites](Self::add_overwritten).
     pub(in crate::cli) async fn needs_overwritten(&self, session: &Session) -> bool {
         !self.cannot_fit_alone() && (self.memory_depends_on_overwritten() || self.cannot_fit_beside_others(session).await)

@@ -130,11 +130,6 @@ impl Check {
         space.shortage(&self.session).await
     }
 
-    /// Whether the input fits into the store without an exception for its last batch.
-    pub(super) fn has_spare_space(&self) -> bool {
-        self.space.as_ref().is_some_and(Space::stays_below_store_limit)
-    }
-
     /// Valid after the first pass.
     pub(super) fn needs_another_pass(&self) -> bool {
         self.stage == Stage::Overwritten

@@ -49,7 +49,7 @@ use self::repeats::{Overridden, Repeats};
 use self::table::TableArgs;
 use self::undo::Undo;
 use super::CliError;
-use super::changes::batch::{BATCH_KEYS, Batch, BatchError, BatchWriter, Change, KeyResult, Write};
+use super::changes::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
 use super::changes::show::Effect;
 use super::changes::space::Shortfall;
 use super::client::Session;
@@ -65,10 +65,6 @@ const ONLY_SELECTS: &str = "In this format, --prefix selects keys. Only the form
 const NOTHING_IMPORTED: &str = "no keys were imported";
 /// Number of skipped keys that are named for each cause.
 const NAMED: u64 = 10;
-/// Keys per batch of a large import, which saves flushes of the log. A quarter fits a `limits.max_txn_ops` of 128.
-const LARGE_BATCH_KEYS: usize = 500;
-/// The large batches start after this many keys, so a small import sends no request that such a limit rejects.
-const LARGE_IMPORT_KEYS: u64 = 5_000;
 /// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
 
@@ -292,11 +288,9 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         import.pass(&input, true).await?;
         return import.finish();
     }
-    let mut has_spare_space = false;
     if input.is_repeatable() {
         let mut first = Import::new(session, args, format, repeats, Sink::Check(Check::new(session)));
         first.pass(&input, true).await?;
-        has_spare_space = matches!(&first.sink, Sink::Check(check) if check.has_spare_space());
         if matches!(&first.sink, Sink::Check(check) if check.needs_another_pass()) {
             Import::new(session, args, format, repeats, first.sink).pass(&input, false).await?;
         }
@@ -304,9 +298,6 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     // A repeated put has the same effect, and a full idempotency table would stop the writes of other clients.
     let writer = BatchWriter::new(session.client.clone().without_idempotency_keys());
     let mut import = Import::new(session, args, format, repeats, Sink::Cluster { writer, undo: None });
-    // The check lets its last batch exceed the limit of the store, so near that limit, the batches must be the same. `--skip-unchanged`
-    // keeps the current values of a batch in memory.
-    import.has_large_batches = has_spare_space && !args.skip_unchanged;
     let result = import.pass(&input, !input.is_repeatable()).await;
     if result.is_err()
         && let Sink::Cluster { undo: Some(undo), .. } = &import.sink
@@ -440,7 +431,6 @@ struct Import<'a> {
     repeats: Option<&'a Repeats>,
     overridden: Overridden,
     sink: Sink,
-    has_large_batches: bool,
     prefix: Vec<u8>,
     /// The input has names instead of keys, so `prefix` precedes each of them.
     adds_prefix: bool,
@@ -472,7 +462,6 @@ impl<'a> Import<'a> {
             repeats,
             overridden: Overridden::default(),
             sink,
-            has_large_batches: false,
             prefix: args.live.prefix.as_ref().map(bytes).unwrap_or_default().to_vec(),
             adds_prefix: matches!(format, FileFormat::Env | FileFormat::Properties),
             outside: 0,
@@ -692,9 +681,7 @@ impl<'a> Import<'a> {
             expected_revision: None,
             origin: number,
         };
-        let is_large = self.has_large_batches && self.read > LARGE_IMPORT_KEYS;
-        let max_keys = if is_large { LARGE_BATCH_KEYS } else { BATCH_KEYS };
-        if let Some(full) = self.batch.push_up_to(max_keys, write) {
+        if let Some(full) = self.batch.push(write) {
             self.write(full).await?;
         }
         self.without_value += u64::from(!has_value);

@@ -130,23 +130,6 @@ fn the_last_transaction_of_a_file_can_fill_the_store() {
 }
 
 #[test]
-fn the_check_does_not_rely_on_a_large_transaction_that_the_member_splits() {
-    // 5,000 keys fill the store, and the last large batch starts after 4,900.
-    let server = Server::start_with(&["--set=limits.max_store_bytes=350000", "--set=limits.max_txn_ops=128"]);
-    let content = String::from_iter((0..5_400).map(|number| format!("k{number:04}=1\n")));
-    let done = import_file(server.command(), &["--format=env"], &content);
-    assert_nothing_imported(&done, "limits.max_store_bytes");
-}
-
-#[test]
-fn a_large_file_that_fills_the_store_is_written_in_the_batches_of_its_check() {
-    // The check's last batch starts after 5,600 keys, which fit. A split large batch would start after 5,625.
-    let server = Server::start_with(&["--set=limits.max_store_bytes=392700", "--set=limits.max_txn_ops=128"]);
-    let content = String::from_iter((0..5_700).map(|number| format!("k{number:04}=1\n")));
-    import_file(server.command(), &["--format=env"], &content).reports(0, &["rejects puts"]);
-}
-
-#[test]
 fn an_import_that_fits_after_a_compaction_gets_only_a_warning() {
     for (setting, quota) in [("1MiB", "1GiB"), ("1GiB", "1MiB")] {
         let server = Server::start_with(&[&format!("--set=limits.max_store_bytes={setting}")]);

@@ -64,27 +64,6 @@ fn an_import_detaches_no_existing_key_from_its_lease() {
 }
 
 #[test]
-fn the_large_batches_of_an_import_fit_each_limit_and_skip_leases() {
-    let input = String::from_iter((0..6_500).map(|number| format!("k{number:04}=1\n")));
-    // The first 4,900 keys take 49 revisions. A limit of 128 splits each of the next three batches in four.
-    for (limit, revisions) in [("max_txn_ops=10000", 53), ("max_txn_ops=128", 62)] {
-        let server = Server::start_with(&[&format!("--set=limits.{limit}")]);
-        prepare(&server, &["put k5300 live --ttl=1h", "put k6300 live --ttl=1h"]);
-        let revision = || revision_of(&server).parse::<u64>().unwrap();
-        let before = revision();
-        let done = server.metcd_with(&["import", "--format=env"], input.as_bytes());
-        assert_eq!(
-            (done.code, done.text().as_str()),
-            (1, "imported 6498 keys, 2 skipped\n"),
-            "{}",
-            done.stderr
-        );
-        assert_eq!(revision() - before, revisions);
-        assert_eq!(server.ok(&["export"]).matches(r#""value":"1""#).count(), 6_498);
-    }
-}
-
-#[test]
 fn an_unreadable_key_hides_no_lease_of_another_key() {
     let server = Server::start();
     prepare(&server, &["put app/live 1 --ttl=1h"]);

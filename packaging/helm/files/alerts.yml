@@ -237,7 +237,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot use the backup destination, or the members have different destinations"
+          summary: "{{ $labels.instance }} cannot use the backup destination, or backup.url must change"
           description: "The field backup of GET /status reports the reason."
 
       - alert: MetcdBackupRetentionFailing

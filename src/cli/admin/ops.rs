@@ -532,9 +532,8 @@ fn note(status: &Status) -> String {
         (None, None) if status.store_warning.is_some() => note_of_warning(status).to_owned(),
         (None, None) => {
             let Some(backup) = &status.backup else { return String::new() };
-            let errors = [&backup.error, &backup.verification_error, &backup.retention_error];
-            let error = errors.into_iter().find_map(Option::as_ref);
-            error.map_or_else(String::new, |error| format!("backup: {error}"))
+            let errors = [&backup.error, &backup.verification_error, &backup.retention_error].map(Option::as_deref);
+            Vec::from_iter(errors.into_iter().flatten().map(|error| format!("backup: {error}"))).join("; ")
         }
     }
 }

@@ -117,7 +117,7 @@ impl BackupContext {
         if current.directory != location.directory {
             let url = location.destination.url();
             tracing::info!(%url, "backup.url has been used by another cluster or history, this cluster writes to its own directory");
-            *current = location;
+            self.set_location(&mut current, location);
         }
     }
 
@@ -127,8 +127,18 @@ impl BackupContext {
         if current.directory != location.directory && (self.shared.status.lock().is_uploader || self.is_stopping()) {
             return Err(BackupError::Cancelled);
         }
-        *current = location;
+        self.set_location(&mut current, location);
         Ok(())
+    }
+
+    /// A later history is an error until the operator confirms it, because it can be the only sign of lost writes or of a clone.
+    fn set_location(&self, current: &mut Location, location: Location) {
+        let error = location.directory.and_then(|directory| directory.history).map(|_| {
+            let url = location.destination.url();
+            format!("this cluster was rolled back or cloned, so its backup continues in {url}: set backup.url to that URL on all members")
+        });
+        self.update(|status| status.history_error = error);
+        *current = location;
     }
 
     pub(super) fn update(&self, change: impl FnOnce(&mut BackupStatus)) {

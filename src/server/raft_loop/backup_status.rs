@@ -86,6 +86,8 @@ pub struct BackupStatus {
     pub maintenance_error: Option<String>,
     /// Names the voters without `backup.url`.
     pub members_error: Option<String>,
+    /// The backup continues in the directory of a later history, which a restore from `backup.url` does not select.
+    pub history_error: Option<String>,
     /// The last deletion of obsolete objects failed with this error. The backup itself continues.
     pub retention_error: Option<String>,
     /// The revision and wall-clock time of the last successful verification.
@@ -153,7 +155,12 @@ impl BackupShared {
 impl BackupStatus {
     /// Returns the current error, if any.
     pub(crate) fn error(&self) -> Option<&str> {
-        let errors = [&self.upload_error, &self.maintenance_error, &self.members_error];
+        let errors = [
+            &self.upload_error,
+            &self.maintenance_error,
+            &self.members_error,
+            &self.history_error,
+        ];
         errors.into_iter().find_map(Option::as_deref)
     }
 

@@ -248,7 +248,10 @@ impl World {
     async fn is_reported_safe(&self) -> bool {
         // Only an uploader reports the time at risk.
         let is_safe = |status: &Value| {
-            status["revision"] == self.current.0 && status["seconds_at_risk"].as_f64().unwrap_or(0.0) == 0.0 && status["error"].is_null()
+            let is_uploading = status["error"]
+                .as_str()
+                .is_none_or(|error| error.contains("its backup continues in"));
+            status["revision"] == self.current.0 && status["seconds_at_risk"].as_f64().unwrap_or(0.0) == 0.0 && is_uploading
         };
         self.statuses().await.iter().any(is_safe)
     }

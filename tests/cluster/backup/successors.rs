@@ -173,14 +173,17 @@ async fn each_rollback_of_all_members_continues_the_backup_in_a_directory() {
     cluster.node(leader).kill();
     cluster.node(leader).start();
     put(&cluster, "k", "later").await;
-    caught_up(&cluster).await;
     ends[2] = live_hash(&cluster, None).await;
+    let current_url = store.url_of(&history(3));
     for id in cluster.ids() {
-        let is_sound = async || {
+        let is_reported = async || {
             let status = &cluster.status(id).await["backup"];
-            (status["error"].is_null() && status["revision"] == ends[2].0).then_some(())
+            let names_url = status["error"]
+                .to_string()
+                .contains(&format!("continues in {current_url}: set backup.url"));
+            (names_url && status["revision"] == ends[2].0 && status["verification"] == "passed").then_some(())
         };
-        eventually("each member to report the backup", SOON, is_sound).await;
+        eventually("each member to report the backup and its directory", SOON, is_reported).await;
     }
     assert_eq!(store.top_level().await, objects);
     for (number, end) in (1..).zip(&ends) {
@@ -199,6 +202,16 @@ async fn each_rollback_of_all_members_continues_the_backup_in_a_directory() {
         assert_contains(&error, &["3 clusters or histories", &history(1), &history(2), &history(3)]);
     }
     assert_eq!(store.backup("verify", &["--endpoints", &url]).await.unwrap()["hash"], ends[2].1);
+
+    // The advice ends the error, and the backup continues.
+    for node in &mut cluster.nodes {
+        node.kill();
+        node.set_arg("--set", &format!("backup.url={current_url}"));
+    }
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    put(&cluster, "k", "confirmed").await;
+    caught_up(&cluster).await;
+    assert_eq!(store.restore_cluster(&history(3)).await, Ok(live_hash(&cluster, None).await));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

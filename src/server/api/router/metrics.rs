@@ -556,7 +556,7 @@ fn backup_gauges(status: &BackupStatus) -> Vec<Row> {
         ),
         (
             "backup_failing",
-            "Whether the last access to the backup failed, or the members have different destinations",
+            "Whether the last access to the backup failed, or backup.url must change",
             Some(u64::from(status.error().is_some())),
         ),
         (

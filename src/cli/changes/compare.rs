@@ -2,7 +2,10 @@
 
 use std::cmp::Ordering;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use metcd_client::{ClientError, GetOptions, KeyValue, ListOptions, Op, OpResponse, Range, Scan, Txn};
+use serde_json::Value;
 
 use super::batch::{Change, Write};
 use super::guard::keys_between;
@@ -158,4 +161,24 @@ pub(in crate::cli) async fn read_keys(
         keys = rest;
     }
     Ok(found)
+}
+
+/// Returns the ranges that the user can read. They can overlap.
+pub(in crate::cli) async fn readable_ranges(session: &Session) -> Result<Vec<Range>, ClientError> {
+    Ok(session.client.own_permissions().await?.iter().filter_map(readable_range).collect())
+}
+
+fn readable_range(permission: &Value) -> Option<Range> {
+    let field = |name: &str| match permission[name].as_str() {
+        Some(text) => Some(text.as_bytes().to_vec()),
+        None => STANDARD.decode(permission[format!("{name}_base64")].as_str()?).ok(),
+    };
+    (permission["access"] != "write").then(|| match (field("key"), field("prefix")) {
+        (Some(key), _) => keys_between(&key, &key),
+        (None, Some(prefix)) => Range::Prefix(prefix),
+        (None, None) => Range::Between {
+            start: field("start"),
+            end: field("end"),
+        },
+    })
 }

@@ -6,11 +6,11 @@
 use std::collections::HashSet;
 
 use futures_util::future::try_join_all;
-use metcd_client::{Client, ClientError, KeyValue};
+use metcd_client::{Client, ClientError, KeyValue, Range};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::cli::changes::batch::{BATCH_KEYS, Batch, Change};
-use crate::cli::changes::compare::read_keys;
+use crate::cli::changes::batch::{Batch, Change};
+use crate::cli::changes::compare::{read_keys, readable_ranges};
 use crate::cli::changes::wire::{Txn, comparison};
 use crate::cli::client::Session;
 use crate::cli::io::output::warn;
@@ -24,10 +24,8 @@ const UNREADABLE: &str = "warning: leases are not checked for keys without read 
 pub(super) struct LiveLeases {
     /// The hashes of the keys that the input itself has given a TTL. A later entry can remove it.
     own: HashSet<u64>,
-    /// Unknown until a read was denied. Each read of a user who can only write would fail.
-    can_only_write: Option<bool>,
-    /// The member has rejected a transaction, so further reads have at most [`BATCH_KEYS`].
-    has_low_limit: bool,
+    /// The ranges to check, once a read was denied.
+    readable: Option<Vec<Range>>,
 }
 
 impl LiveLeases {
@@ -38,39 +36,29 @@ impl LiveLeases {
             let hash = xxh3_64(&write.key);
             if matches!(write.change, Change::Expiring { .. }) {
                 self.own.insert(hash);
-            } else if !self.own.contains(&hash) && write.check_key().is_ok() {
+            } else if !self.own.contains(&hash) && write.check_key().is_ok() && self.is_readable(&write.key) {
                 keys.push(&write.key[..]);
             }
         }
-        let mut leased = Vec::new();
-        for part in keys.chunks(if self.has_low_limit { BATCH_KEYS } else { usize::MAX }) {
-            if self.can_only_write != Some(true) && self.can_have_a_lease(session, part).await? {
-                // These reads return the values too.
-                for keys in part.chunks(BATCH_KEYS) {
-                    leased.extend(self.read(session, keys).await?);
-                }
-            }
+        if keys.is_empty() || !can_have_a_lease(session, &keys).await? {
+            return Ok(Vec::new());
         }
-        Ok(leased)
+        self.read(session, keys).await
     }
 
-    async fn can_have_a_lease(&mut self, session: &Session, keys: &[&[u8]]) -> Result<bool, ClientError> {
-        let client = session.linearizable().client.without_idempotency_keys();
-        let compare = &Vec::from_iter(keys.iter().map(|key| comparison(key, "lease", "=", 0)));
-        match client.txn_text(Txn { compare, ..Txn::default() }.text()?).await {
-            Ok(response) => Ok(response["succeeded"] != true),
-            // The transaction can exceed a limit of the member or of a proxy, or include a key that the user cannot read.
-            Err(ClientError::Refused(problem)) if problem.status < 500 => {
-                self.has_low_limit = true;
-                Ok(true)
+    fn is_readable(&self, key: &[u8]) -> bool {
+        let contains = |range: &Range| match range {
+            Range::Prefix(prefix) => key.starts_with(prefix),
+            Range::Between { start, end } => {
+                start.as_deref().is_none_or(|start| start <= key) && end.as_deref().is_none_or(|end| key < end)
             }
-            Err(error) => Err(error),
-        }
+        };
+        self.readable.as_ref().is_none_or(|ranges| ranges.iter().any(contains))
     }
 
     /// Returns the readable keys that have a lease.
-    async fn read(&mut self, session: &Session, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, ClientError> {
-        match read_keys(session, keys, None).await {
+    async fn read(&mut self, session: &Session, mut keys: Vec<&[u8]>) -> Result<Vec<Vec<u8>>, ClientError> {
+        match read_keys(session, &keys, None).await {
             Err(error) if error.code() == Some("permission_denied") => {}
             found => {
                 return Ok(found?
@@ -81,16 +69,27 @@ impl LiveLeases {
                     .collect());
             }
         }
-        let client = session.linearizable().client;
-        if self.can_only_write.is_none() {
-            let permissions = client.own_permissions().await?;
-            self.can_only_write = Some(permissions.iter().all(|permission| permission["access"] == "write"));
+        if self.readable.is_none() {
+            self.readable = Some(match readable_ranges(session).await {
+                // `anonymous` cannot list its permissions, and a proxy can reject the request. Each key is then tried.
+                Err(ClientError::Refused(problem)) if problem.status < 500 => vec![Range::prefix("")],
+                ranges => ranges?,
+            });
             warn(UNREADABLE);
         }
-        if self.can_only_write == Some(true) {
-            return Ok(Vec::new());
-        }
-        with_a_lease(&client, keys).await
+        keys.retain(|key| self.is_readable(key));
+        with_a_lease(&session.linearizable().client, &keys).await
+    }
+}
+
+async fn can_have_a_lease(session: &Session, keys: &[&[u8]]) -> Result<bool, ClientError> {
+    let client = session.linearizable().client.without_idempotency_keys();
+    let compare = &Vec::from_iter(keys.iter().map(|key| comparison(key, "lease", "=", 0)));
+    match client.txn_text(Txn { compare, ..Txn::default() }.text()?).await {
+        Ok(response) => Ok(response["succeeded"] != true),
+        // The transaction can exceed a limit of the member or of a proxy, or include a key that the user cannot read.
+        Err(ClientError::Refused(problem)) if problem.status < 500 => Ok(true),
+        Err(error) => Err(error),
     }
 }
 

@@ -2,16 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use metcd_client::v1::EventKind;
 use metcd_client::{ClientError, HistoryOptions, Range};
-use serde_json::Value;
 
 use crate::cli::CliError;
 use crate::cli::changes::batch::has_revision;
-use crate::cli::changes::compare::Difference;
+use crate::cli::changes::compare::{Difference, readable_ranges};
 use crate::cli::changes::guard::{self, Attempt, keys_between};
 use crate::cli::changes::show::{Keys, Report};
 use crate::cli::client::Session;
@@ -106,10 +103,7 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
     while let Some(range) = ranges.pop() {
         let changes = match session.client.history(&range, &options).await {
             Err(error) if error.code() == Some("permission_denied") && !is_restricted => {
-                (ranges, is_restricted) = (
-                    session.client.own_permissions().await?.iter().filter_map(readable_range).collect(),
-                    true,
-                );
+                (ranges, is_restricted) = (readable_ranges(session).await?, true);
                 continue;
             }
             page => page?.changes,
@@ -174,21 +168,6 @@ fn not_covered(revision: u64, error: ClientError) -> CliError {
         _ => return error.into(),
     };
     CliError::Failed(format!("cannot revert revision {revision}: {cause}"))
-}
-
-fn readable_range(permission: &Value) -> Option<Range> {
-    let field = |name: &str| match permission[name].as_str() {
-        Some(text) => Some(text.as_bytes().to_vec()),
-        None => STANDARD.decode(permission[format!("{name}_base64")].as_str()?).ok(),
-    };
-    (permission["access"] != "write").then(|| match (field("key"), field("prefix")) {
-        (Some(key), _) => keys_between(&key, &key),
-        (None, Some(prefix)) => Range::Prefix(prefix),
-        (None, None) => Range::Between {
-            start: field("start"),
-            end: field("end"),
-        },
-    })
 }
 
 /// Fails if one of the keys has changed after the revision. Only the history shows a key that was created and deleted again.

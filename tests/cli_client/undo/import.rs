@@ -229,10 +229,17 @@ fn the_undo_covers_a_transaction_that_fills_a_quota_and_loses_its_response() {
     assert_eq!(values(&server), "");
 }
 
-/// Imports the content as a user who can write the prefixes. Also returns the number of requests.
+/// Imports the content as a user who can write the prefixes, and read another one. Also returns the number of requests.
 fn import_with_grants(prefixes: &[String], content: &str) -> (Done, u64) {
     let server = Server::start();
-    prepare(&server, &["role add deploy", "user add bob --role deploy"]);
+    prepare(
+        &server,
+        &[
+            "role add deploy",
+            "role grant deploy read --prefix other/",
+            "user add bob --role deploy",
+        ],
+    );
     for prefix in prefixes {
         server.ok(&["role", "grant", "deploy", "write", "--prefix", prefix]);
     }

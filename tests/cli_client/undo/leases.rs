@@ -105,6 +105,27 @@ fn an_import_without_read_permission_warns_once_of_leases() {
 }
 
 #[test]
+fn an_anonymous_import_needs_no_read_permission() {
+    let server = Server::start();
+    prepare(
+        &server,
+        &[
+            "put shared/live 1 --ttl=1h",
+            "role add inbox",
+            "role grant inbox write --prefix inbox/",
+            "role grant inbox readwrite --prefix shared/",
+            "user add anonymous --role inbox",
+        ],
+    );
+    enable_auth(&server);
+    let done = server.metcd_with(&["import", "--format=env"], b"inbox/a=1\ninbox/b=1\n");
+    assert_eq!((done.code, done.text().as_str()), (0, "imported 2 keys\n"), "{}", done.stderr);
+    assert_contains(&done.stderr, &[UNCHECKED]);
+    let done = server.metcd_with(&["import", "--format=env"], b"inbox/a=2\nshared/live=2\n");
+    assert_eq!(done.text(), "imported 1 keys, 1 skipped\n", "{}", done.stderr);
+}
+
+#[test]
 fn a_key_of_consul_outlives_its_session() {
     let server = Server::start();
     let stderr = imports(&server, &[], r#"[{"Key":"a","Flags":0,"Value":"MQ==","Session":"adf4238a"}]"#, 1);

@@ -1,10 +1,12 @@
 //! Keys as files: the source of `metcd sync`, and the target of `metcd export --directory`.
 
 use std::collections::HashSet;
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use indicatif::ProgressBar;
 use metcd_client::KeyValue;
@@ -41,6 +43,35 @@ pub(super) fn read(root: &Path, prefix: &[u8]) -> Result<Vec<KeyValue>, CliError
         )));
     }
     Ok(keys)
+}
+
+/// Returns whether a link leads from `name` to a file outside of `root`, or to a hidden one such as `.git/config`.
+pub(super) fn leaves(root: &Path, name: &[u8]) -> bool {
+    // The links of a ConfigMap lead into a directory that starts with two dots.
+    let visible = |path: PathBuf| PathBuf::from_iter(path.iter().filter(|part| !bytes(part).starts_with(b"..")));
+    let is_inside = || {
+        let name = OsStr::from_bytes(name);
+        let file = visible(root.join(name).canonicalize().ok()?);
+        let below = file.strip_prefix(visible(without_links(root)?)).ok()?;
+        Some(below == name || !below.iter().any(|part| bytes(part).starts_with(b".")))
+    };
+    is_inside() != Some(true)
+}
+
+/// Returns the real path that a directory has if a checkout has added no link to it. A checkout controls the last name, and the names
+/// below the working directory, unless that is `/`.
+fn without_links(directory: &Path) -> Option<PathBuf> {
+    let (working, mut path) = (std::env::current_dir().ok()?, PathBuf::new());
+    for part in working.join(directory).components() {
+        match part {
+            Component::ParentDir => drop(path.pop()),
+            Component::Prefix(_) | Component::RootDir | Component::CurDir | Component::Normal(_) => path.push(part),
+        }
+    }
+    match working.parent().is_some() && path.starts_with(working) {
+        true => Some(path),
+        false => Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?)),
+    }
 }
 
 /// `parents` has the devices and inodes of the directories above.

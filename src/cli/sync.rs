@@ -4,8 +4,11 @@
 //! - The source is complete and valid before the first request.
 //! - No write replaces a version that the comparison has not seen, so a key with a lease is never changed.
 //! - Success means that the prefix was equal to the source at one revision. With `--batches`, a further comparison proves it.
+//! - A dry run prints no file from outside of the source. In CI, a link in a pull request could otherwise reveal any file.
 
+use std::collections::HashSet;
 use std::ffi::OsString;
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
@@ -47,7 +50,7 @@ pub(crate) struct SyncArgs {
     /// Put before each name, such as app/. Must not end in a letter or a digit.
     #[arg(long, value_name = "PREFIX")]
     prefix: OsString,
-    /// Print the differences with their values, and write nothing.
+    /// Print the differences with their values, and write nothing. Values from links out of the source are omitted.
     #[arg(long)]
     dry_run: bool,
     /// Like --dry-run, and exit with 3 if there is a difference.
@@ -68,6 +71,9 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
     directory::check_prefix(prefix)?;
     warn_of_wildcard(prefix);
     confirm_prefix(prefix, args.yes || is_dry, "lets the sync delete each key of the cluster")?;
+    if is_dry {
+        check_link(&args.input.file)?;
+    }
     let mut source = args.input.read_settings(prefix)?;
     source.sort_unstable_by(|one, other| one.key.cmp(&other.key));
     if let Some(KeyValue { key, .. }) = source.iter().find(|kv| kv.key.len() > MAX_KEY_BYTES) {
@@ -102,6 +108,7 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
             "note: batches have no single revision, so their undo is a restore, which also undoes the changes of other clients since their start",
         );
     }
+    sync.report.concealed = linked_keys(&args.input.file, prefix, &planned);
     sync.report.skipped = sync.leased.count;
     sync.leased
         .report("not written", "are attached to a live lease, and a sync never changes such keys");
@@ -116,6 +123,28 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
             "{leased} keys of the source have a lease in the cluster: rename them, or stop their owners"
         ))),
     }
+}
+
+/// Rejects a linked file of settings. Its lines would be printed as names too.
+fn check_link(source: &Path) -> Result<(), CliError> {
+    let is_file = source.is_file() && source != Path::new("-") && source != Path::new("/dev/stdin");
+    match source.parent().zip(source.file_name()) {
+        Some((parent, name)) if is_file && directory::leaves(parent, bytes(name)) => Err(CliError::Failed(format!(
+            "a link leads from {} to another directory or a hidden name, and a dry run would print that file: if you trust it, specify \
+             its real path",
+            source.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the keys whose files are outside of a source directory.
+fn linked_keys(source: &Path, prefix: &[u8], planned: &[Difference]) -> HashSet<Vec<u8>> {
+    let planned = if source.is_dir() { planned } else { &[] };
+    let keys = planned.iter().filter_map(|difference| Some(&difference.new.as_ref()?.key));
+    keys.filter(|key| directory::leaves(source, &key[prefix.len()..]))
+        .cloned()
+        .collect()
 }
 
 struct Sync<'a> {

@@ -331,6 +331,66 @@ fn a_config_map_is_read_and_a_bad_source_writes_nothing() {
 }
 
 #[test]
+fn a_dry_run_prints_no_value_from_outside_of_the_source() {
+    let server = Server::start();
+    let outside = directory([
+        ("token", "secret"),
+        ("home/key", "secret"),
+        ("home/deep/key", "secret"),
+        ("home/a.env", "secret="),
+    ]);
+    let checkout = directory([
+        ("app/..2027/a", "public"),
+        ("app/..2027/items/b.env", "b=public"),
+        ("app/.git/config", "secret"),
+        (".env", "a=public"),
+        ("deep/key", "public"),
+    ]);
+    let path = |name: &str| checkout.path().join(name).to_str().unwrap().to_owned();
+    for (link, target) in [
+        ("app/..data", "..2027"),
+        ("app/a", "..data/a"),
+        ("app/items", "..data/items"),
+        ("app/git", ".git/config"),
+    ] {
+        symlink(target, path(link)).unwrap();
+    }
+    for (link, target) in [
+        ("app/file", "token"),
+        ("app/sub", "home"),
+        ("linked", "home"),
+        ("ci", "home/deep"),
+        ("prod.env", "home/a.env"),
+    ] {
+        symlink(outside.path().join(target), path(link)).unwrap();
+    }
+    let absolute = path("linked");
+    for (source, code, shown) in [
+        ("app", 0, &["public", "app/file", "app/git", "app/sub/key"][..]),
+        ("./app/..2027/..", 0, &["public", "app/file"]),
+        (&absolute, 0, &["app/key"]),
+        ("linked/deep/", 0, &["app/key"]),
+        ("ci/../deep", 0, &["app/key"]),
+        ("app/items", 0, &["public"]),
+        ("app/items/b.env", 0, &["public"]),
+        (".env", 0, &["public"]),
+        ("prod.env", 1, &["real path"]),
+        ("linked/a.env", 1, &["real path"]),
+    ] {
+        for format in ["-oplain", "-ojson"] {
+            let args = ["sync", source, "--prefix=app/", "--dry-run", format];
+            let done = run(server.command().current_dir(checkout.path()).args(args), b"");
+            let output = done.text() + &done.stderr;
+            assert_eq!(done.code, code, "{output}");
+            assert_contains(&output, shown);
+            assert_lacks(&output, &["secret"]);
+        }
+    }
+    server.ok(&["sync", &path("app"), "--prefix=app/"]);
+    assert_contains(&settings(&server), &["a=public file=secret git=secret"]);
+}
+
+#[test]
 fn an_export_to_a_directory_writes_all_files_or_none() {
     let (server, dir) = (Server::start(), directory([(".git/HEAD", "x")]));
     prepare(&server, &["put app/a 1", "put app/b/c 2", "put app/lock 1 --ttl=1h"]);

@@ -1,5 +1,6 @@
 //! Prints differences: one line per key, a unified diff, or a summary.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use metcd_client::KeyValue;
@@ -93,9 +94,14 @@ impl Serialize for Keys {
 }
 
 impl Difference {
-    pub(in crate::cli) fn to_json(&self) -> Value {
+    fn to_json_without_values(&self) -> Value {
         let mut object = json!({"action": self.effect().verb()});
         set_bytes(&mut object, "key", self.key());
+        object
+    }
+
+    pub(in crate::cli) fn to_json(&self) -> Value {
+        let mut object = self.to_json_without_values();
         for (name, kv) in [("from", &self.old), ("to", &self.new)] {
             kv.iter().for_each(|kv| set_bytes(&mut object, name, &kv.value));
         }
@@ -153,6 +159,9 @@ pub(in crate::cli) struct Report {
     pub(in crate::cli) revision: Option<u64>,
     /// The command that undoes the writes.
     pub(in crate::cli) revert: Option<String>,
+    /// The keys whose values a dry run does not print.
+    #[serde(skip)]
+    pub(in crate::cli) concealed: HashSet<Vec<u8>>,
 }
 
 impl Report {
@@ -177,9 +186,21 @@ impl Report {
         planned.into_iter().flatten().for_each(|difference| self.count(difference.effect()));
         let mut json = json!(self);
         json["dry_run"] = planned.is_some().into();
+        let to_json = |difference: &Difference| match self.concealed.contains(difference.key()) {
+            true => difference.to_json_without_values(),
+            false => difference.to_json(),
+        };
+        let print_one = |difference: &Difference| match self.concealed.contains(difference.key()) {
+            true => print(&format!(
+                "{} {}: the value is not shown, because a link leads out of the source or to a hidden name\n",
+                difference.effect().verb(),
+                argument(difference.key())
+            )),
+            false => difference.print(None),
+        };
         match (planned, session.format) {
-            (Some(planned), Format::Json) => json["changes"] = planned.iter().map(Difference::to_json).collect(),
-            (Some(planned), Format::Plain | Format::Table) => planned.iter().try_for_each(|difference| difference.print(None))?,
+            (Some(planned), Format::Json) => json["changes"] = planned.iter().map(to_json).collect(),
+            (Some(planned), Format::Plain | Format::Table) => planned.iter().try_for_each(print_one)?,
             (None, _) => {}
         }
         let Report {
@@ -190,6 +211,7 @@ impl Report {
             skipped,
             revision,
             revert,
+            concealed: _,
         } = &*self;
         let start = if planned.is_some() { "dry run" } else { "nothing written" };
         let start = revision.map_or(start.to_owned(), |revision| format!("revision {revision}"));

@@ -246,20 +246,13 @@ impl Api {
         if serves_both || given_urls.iter().all(|url| is_https(url) == is_secure) {
             return Ok(());
         }
-        let members = self.0.access.read(context, Request::Members).await?.members();
-        // A single member has no peer to lose, and gets the scheme with its restart.
-        if members.len() == 1 {
+        // The settings of `metcd serve` have `http://` also with TLS, so such a URL only names the address.
+        if is_secure && self.0.config.as_etcd.is_none() {
             return Ok(());
         }
-        let has_new_address = match update {
-            None => true,
-            Some(update) => match members.iter().find(|member| member.id == update.id) {
-                Some(record) => update.peer_url.as_ref().is_some_and(|url| *url != record.peer_url),
-                None => return Ok(()),
-            },
-        };
-        // The settings of `metcd serve` have `http://` also with TLS, so such a URL only names the address.
-        if is_secure && has_new_address && self.0.config.as_etcd.is_none() {
+        let members = self.0.access.read(context, Request::Members).await?.members();
+        // A single member has no peer to lose, and gets the scheme with its restart. An unknown member has its own error.
+        if members.len() == 1 || update.is_some_and(|update| members.iter().all(|member| member.id != update.id)) {
             return Ok(());
         }
         let scheme = if is_secure { "https" } else { "http" };

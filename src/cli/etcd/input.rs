@@ -88,7 +88,10 @@ impl Input {
     fn checked(mut self, error: fn(String) -> CliError) -> Result<Input, CliError> {
         // A wrapper can pass its own variable in the flag.
         for (origin, flag) in self.near_misses.iter().filter(|(_, flag)| !self.given.contains_key(flag)) {
-            let message = format!("{origin} is not a setting of etcd, and {flag} is not set: correct the name, or set {flag}");
+            let mut message = format!("{origin} is not a setting of etcd, and {flag} is not set: correct the name, or remove the setting");
+            if *flag == "data-dir" {
+                message.push_str(". If this member has run before, its data is in NAME.etcd: move it before you set data-dir");
+            }
             self.errors.push(message);
         }
         if self.errors.is_empty() {

@@ -273,6 +273,7 @@ fn misspelled_setting_for_data_or_access_is_an_error_unless_its_flag_is_set() {
     try_load("--data-dir=/srv", &[("ETCD_DATADIR", "/srv")]).unwrap();
     let error = input::from_yaml("etcd.yml", "datadir: /srv\n").unwrap_err();
     assert!(error.to_string().contains("data-dir is not set"), "{error}");
+    assert!(error.to_string().contains("its data is in NAME.etcd"), "{error}");
 }
 
 #[test]

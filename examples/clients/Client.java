@@ -23,12 +23,12 @@ public class Client {
     static final Set<Integer> RETRYABLE = Set.of(408, 429, 500, 502, 503, 504);
     static String[] endpoints;
 
-    static String pathSegment(String text) {
+    static String escape(String text) {
         return URLEncoder.encode(text, UTF_8).replace("+", "%20");
     }
 
     static String keyPath(String key) {
-        return "/v1/kv/" + pathSegment(key);
+        return "/v1/kv/" + escape(key);
     }
 
     static HttpRequest.Builder builder(int attempt, String path) {
@@ -76,7 +76,7 @@ public class Client {
 
     /** Acquires a lock for at most 60 s and returns the fencing token. */
     static long lock(String name) throws Exception {
-        var path = "/v1/locks/" + pathSegment(name) + "?ttl=60s&wait=5s&keep_place=true&raw=true";
+        var path = "/v1/locks/" + escape(name) + "?ttl=60s&wait=5s&keep_place=true&raw=true";
         var waiter = UUID.randomUUID().toString();
         while (true) {
             var response = request("POST", path, "", "Idempotency-Key", waiter);
@@ -88,7 +88,7 @@ public class Client {
     static long list(String prefix) throws Exception {
         var after = "";
         while (true) {
-            var response = request("GET", "/v1/kv?limit=100&prefix=" + URLEncoder.encode(prefix, UTF_8) + after, "");
+            var response = request("GET", "/v1/kv?limit=100&prefix=" + escape(prefix) + after, "");
             var page = GSON.fromJson(response.body(), Page.class);
             for (var kv : page.kvs()) System.out.println("list " + kv.key());
             if (!page.more()) return page.revision();
@@ -99,7 +99,7 @@ public class Client {
     /** Prints the events after a revision. Returns if they were compacted. */
     static void watch(String prefix, long revision) throws InterruptedException {
         for (int attempt = 0; ; attempt++) {
-            var path = "/v1/watch?prefix=" + URLEncoder.encode(prefix, UTF_8) + "&from_revision=" + (revision + 1);
+            var path = "/v1/watch?prefix=" + escape(prefix) + "&from_revision=" + (revision + 1);
             var request = builder(attempt, path).header("Accept", "application/x-ndjson").build();
             try {
                 var response = HTTP.send(request, BodyHandlers.ofInputStream());

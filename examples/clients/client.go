@@ -32,7 +32,8 @@ type response struct {
 	body   []byte
 }
 
-func keyPath(key string) string { return "/v1/kv/" + url.PathEscape(key) }
+func escape(s string) string    { return strings.ReplaceAll(url.QueryEscape(s), "+", "%20") }
+func keyPath(key string) string { return "/v1/kv/" + escape(key) }
 
 func send(attempt int, method, path, body string, header http.Header) (*http.Response, error) {
 	req, err := http.NewRequest(method, endpoints[attempt%len(endpoints)]+path, strings.NewReader(body))
@@ -96,7 +97,7 @@ func increment(key string) (int, error) {
 func lock(name string) (string, error) {
 	waiter := http.Header{"Idempotency-Key": {rand.Text()}}
 	for {
-		r, err := request("POST", "/v1/locks/"+url.PathEscape(name)+"?ttl=60s&wait=5s&keep_place=true&raw=true", "", waiter)
+		r, err := request("POST", "/v1/locks/"+escape(name)+"?ttl=60s&wait=5s&keep_place=true&raw=true", "", waiter)
 		if err != nil || r.status == 200 {
 			return strings.TrimSpace(string(r.body)), err
 		}
@@ -111,7 +112,7 @@ func list(prefix string) (int64, error) {
 			KVs      []keyValue
 			Next     string
 		}
-		r, err := request("GET", "/v1/kv?limit=100&prefix="+url.QueryEscape(prefix)+after, "", nil)
+		r, err := request("GET", "/v1/kv?limit=100&prefix="+escape(prefix)+after, "", nil)
 		if err == nil {
 			err = json.Unmarshal(r.body, &page)
 		}
@@ -132,7 +133,7 @@ func list(prefix string) (int64, error) {
 func watch(prefix string, revision int64) error {
 	for attempt := 0; ; attempt++ {
 		time.Sleep(time.Duration(min(attempt, 1)) * 500 * time.Millisecond)
-		path := fmt.Sprintf("/v1/watch?prefix=%s&from_revision=%d", url.QueryEscape(prefix), revision+1)
+		path := fmt.Sprintf("/v1/watch?prefix=%s&from_revision=%d", escape(prefix), revision+1)
 		res, err := send(attempt, "GET", path, "", http.Header{"Accept": {"application/x-ndjson"}})
 		if err != nil {
 			log.Print("resuming the watch: ", err)

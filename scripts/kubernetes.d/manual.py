@@ -27,7 +27,7 @@ FORGOTTEN = {
 SETTINGS = [
     ({"limits.max_request_bytes": "64MiB"}, 20, 2 << 20),
     ({"limits.max_value_bytes": "4MiB"}, 1, 3 << 20),
-    ({"limits.max_txn_ops": "20000"}, 12_000, 10),
+    ({"limits.max_txn_ops": "9000"}, 9_000, 10),
     ({"raft.max_message_bytes": "4KiB"}, 2, 100_000),
     ({"raft.snapshot_entries": "20", "raft.keep_entries": "5"}, 1, 10),
     ({"history.retain_revisions": "10"}, 1, 10),

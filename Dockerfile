@@ -22,7 +22,7 @@ RUN cargo build --profile dist --locked --features "$FEATURES" --bin metcd \
     && scripts/package.d/notices >/out/THIRD-PARTY-NOTICES
 
 # Health checks, backup jobs and `kubectl exec` expect etcd's tools in its image.
-FROM golang:1.26-bookworm AS etcd-tools
+FROM golang:1.27-bookworm AS etcd-tools
 COPY tests/compat/go.mod tests/compat/go.sum tests/compat/etcd-tools /compat/
 RUN CGO_ENABLED=0 /compat/etcd-tools /tools etcdctl etcdutl \
     && install -D -m 0644 "$(go env GOMODCACHE)"/go.etcd.io/etcd/etcdctl/v3@*/LICENSE /doc/copyright

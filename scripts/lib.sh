@@ -63,7 +63,7 @@ browser_tools() {
     command -v npm >/dev/null || die "npm not found: apt-get install nodejs npm"
     [ ! -d "$TOOLS/node_modules/typescript" ] || return 0
     mkdir -p "$TOOLS"
-    npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$TOOLS" playwright-core@1 axe-core@4 typescript@5 || die "npm install failed"
+    npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$TOOLS" playwright-core@1 axe-core@4 typescript@7 || die "npm install failed"
 }
 
 # The release from which this one is upgraded.

@@ -8,7 +8,7 @@ permissions:
   contents: read
 
 env:
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.1"
 
 jobs:
   test:
@@ -35,6 +35,9 @@ jobs:
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
       - run: sudo apt-get update && sudo apt-get install -y buildah debian-archive-keyring debootstrap nghttp2-client
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.15"
       - run: scripts/package-test --prepare
       # The program needs the library versions of its build system, here the versions of RHEL 9.
       # The first build only records a profile. Both need the same features, because the names in the profile depend on them.

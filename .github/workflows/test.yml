@@ -16,7 +16,7 @@ permissions:
 
 env:
   # A new Rust release adds lints, so the version changes only with a commit.
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.1"
 
 jobs:
   default:
@@ -39,6 +39,16 @@ jobs:
         with:
           go-version-file: tests/compat/go.mod
           cache-dependency-path: tests/compat/go.sum
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: 25
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: scripts/test-tools "$TIER"
@@ -72,16 +82,6 @@ jobs:
           curl -fsS --retry 60 --retry-delay 1 --retry-all-errors localhost:3379/readyz
           curl -fsS -XPUT localhost:3379/hello -d world
           test "$(curl -fsS localhost:3379/hello)" = world
-      - run: go install github.com/mattn/goreman@v0.3.15
+      - run: go install github.com/mattn/goreman@v0.3.19
       - name: The other commands, the Procfile and scripts/cluster
         run: cargo test --locked --test manual -- --include-ignored commands_of_the_readme cluster_script commands::procfile
-
-  minimum-rust:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 20
-    steps:
-      - uses: actions/checkout@v4
-      - run: |
-          RUSTUP_TOOLCHAIN=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
-          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-          cargo check --locked

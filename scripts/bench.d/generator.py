@@ -19,7 +19,7 @@ Result = dict[str, Any]
 def build(name: str = "heartbeats") -> str:
     """Returns the path of a program in tests/compat."""
     if not shutil.which("go"):
-        raise SystemExit(f"Go is not installed: the load generator tests/compat/{name} requires Go 1.26")
+        raise SystemExit(f"Go is not installed: the load generator tests/compat/{name} requires Go 1.27")
     program = os.path.join(ROOT, "target", name)
     command = ["go", "build", "-mod=readonly", "-buildvcs=false", "-o", program, f"./{name}"]
     if subprocess.run(command, cwd=os.path.join(ROOT, "tests", "compat"), check=False).returncode:

@@ -1,4 +1,4 @@
-//! The peak memory of a member during requests that are long lists, and during a burst of waiters.
+//! The peak memory of a member during requests that are long lists, and during a burst of waiters, and the return of freed memory.
 
 #![cfg(target_os = "linux")]
 
@@ -287,4 +287,19 @@ fn memory_of_waiters_and_observers_that_arrive_together_grows_linearly() {
         let is_linear = all < 6 * quarter && all < 2 * WAITERS * (160 << 10);
         assert!(is_linear, "{path:.20}: {} MiB, and {} MiB for a quarter", all >> 20, quarter >> 20);
     }
+}
+
+#[test]
+fn an_idle_member_returns_the_memory_of_compacted_values() {
+    let server = Server::start();
+    let value = metcd_harness::noise(1 << 20);
+    for key in 0..100 {
+        assert_eq!(server.put(&format!("/a/{key}"), &value).status, 201);
+    }
+    let (full, ..) = server.process.figures();
+    server.delete("/v1/kv?prefix=a/");
+    let revision = server.put("/b", "1").revision();
+    assert_eq!(server.post("/v1/compact", &json!({"revision": revision})).status, 200);
+    // A further request could make the allocator return the memory.
+    wait_until(|| (1..full - (60 << 20)).contains(&server.process.figures().0));
 }

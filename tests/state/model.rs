@@ -247,7 +247,7 @@ impl Model {
                 let old = old.ok_or(CommandError::NotFound)?;
                 self.remove(&delete.key);
                 Ok(Success::Delete(DeleteResult {
-                    prev: Some(old).filter(|_| delete.want_prev),
+                    prev: delete.want_prev.then_some(old),
                 }))
             }
             Body::DeleteRange(delete) => {

@@ -65,7 +65,7 @@ impl Credentials {
 }
 
 pub(super) fn bearer(token: &str) -> Result<HeaderValue, ClientError> {
-    let value = HeaderValue::try_from(format!("Bearer {}", crate::text::trim(token)));
+    let value = HeaderValue::try_from(format!("Bearer {}", crate::text::trim(token)).into_bytes());
     let mut value = value.map_err(|_| ClientError::Invalid("the token must be a single line of text".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)

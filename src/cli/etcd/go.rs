@@ -20,7 +20,7 @@ pub(super) fn parse_integer(text: &str) -> Option<i64> {
     let (is_negative, text) = split_sign(text);
     let lower = text.to_ascii_lowercase();
     let prefixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)];
-    let prefixed = (prefixes.into_iter()).find_map(|(prefix, radix)| Some((lower.strip_prefix(prefix)?, radix)).filter(|_| text != "0"));
+    let prefixed = (prefixes.into_iter()).find_map(|(prefix, radix)| (text != "0").then_some((lower.strip_prefix(prefix)?, radix)));
     let (digits, radix) = prefixed.unwrap_or((&lower, 10));
     if text.starts_with('_') || text.ends_with('_') || text.contains(['+', '-']) {
         return None;

@@ -9,7 +9,7 @@ use super::BackupError;
 use crate::tls::{TrustError, verdict_of};
 
 /// Maximum length of an error message of the store, which can contain a whole response body.
-const MAX_ERROR_CHARS: usize = 400;
+const MAX_ERROR_CHARS: usize = 500;
 
 /// Runs a future on the runtime of the backup.
 pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, BackupError> {

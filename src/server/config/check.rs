@@ -214,8 +214,8 @@ fn insecure_ports(config: &Config) -> Vec<(&'static str, String)> {
     let clients = clients.map(|url| ("listen.extra_client_urls", url.address, "tls.client", url.is_secure));
     let peers = listen.extra_peers.iter();
     let peers = peers.map(|address| ("listen.extra_peers", *address, "tls.peer", has_peer_tls));
-    let open = Some(client)
-        .filter(|_| !listen.sockets_only)
+    let open = (!listen.sockets_only)
+        .then_some(client)
         .into_iter()
         .chain([peer])
         .chain(clients)

@@ -74,7 +74,7 @@ impl Config {
             is_secure: self.tls_client.cert.is_some(),
             address: self.listen.client,
         };
-        let first = Some(first).filter(|_| !self.listen.sockets_only);
+        let first = (!self.listen.sockets_only).then_some(first);
         first.into_iter().chain(self.listen.extra_client_urls.iter().copied())
     }
 

@@ -3,6 +3,7 @@
 //! - Header blocks pass through the [`AuthorityRewriter`].
 //! - Adjacent DATA frames of a stream are merged, and empty ones are dropped. `h2` closes a connection with too many small unread
 //!   frames, and a pause of the server leaves thousands of keep-alives in the socket. Flow control counts the same bytes.
+//! - The preface is passed on in one piece. hyper first reads it as HTTP/1, and would respond to a part of it with `400`.
 //!
 //! All other bytes pass unchanged, including protocol errors, which `h2` reports. At most one header block is buffered.
 
@@ -74,15 +75,12 @@ pub(super) struct FrameFilter {
 }
 
 impl FrameFilter {
-    /// Consumes `input` and returns true if it needs no filtering: HTTP/1, or the inside of the preface or of a payload.
+    /// Consumes `input` and returns true if it needs no filtering: HTTP/1, the end of the input, or the inside of a payload.
     pub(super) fn skip(&mut self, input: &[u8]) -> bool {
-        if self.is_http1 {
+        if self.is_http1 || input.is_empty() {
             return true;
         }
-        let preface = &PREFACE[self.preface_matched..];
-        if preface.starts_with(input) {
-            self.preface_matched += input.len();
-        } else if !input.starts_with(preface) {
+        if self.preface_matched == 0 && !self.continues_preface(input) {
             self.is_http1 = true;
         } else if self.block.is_empty() && input.len() <= self.remaining {
             self.remaining -= input.len();
@@ -92,11 +90,28 @@ impl FrameFilter {
         true
     }
 
+    fn continues_preface(&self, input: &[u8]) -> bool {
+        PREFACE[self.preface_matched..]
+            .iter()
+            .zip(input)
+            .all(|(expected, byte)| expected == byte)
+    }
+
     /// Appends the filtered form of `input`, for which [`FrameFilter::skip`] returned false, to `output`.
     pub(super) fn filter(&mut self, mut input: &[u8], output: &mut Vec<u8>) -> io::Result<FrameCounts> {
         output.reserve(input.len() + HEADER_BYTES);
-        output.extend_from_slice(take(&mut input, PREFACE.len() - self.preface_matched));
-        self.preface_matched = PREFACE.len();
+        if !self.continues_preface(input) {
+            self.is_http1 = true;
+            output.extend_from_slice(&PREFACE[..self.preface_matched]);
+            output.extend_from_slice(input);
+            return Ok(FrameCounts::default());
+        }
+        if self.preface_matched < PREFACE.len() {
+            self.preface_matched += take(&mut input, PREFACE.len() - self.preface_matched).len();
+            if self.preface_matched == PREFACE.len() {
+                output.extend_from_slice(PREFACE);
+            }
+        }
         let mut counts = FrameCounts::default();
         // Offset and header of the last frame in `output`, if it is a DATA frame that can grow.
         let mut last_data = None;
@@ -241,6 +256,24 @@ mod tests {
             }
         }
         Ok(output.strip_prefix(PREFACE).unwrap().to_vec())
+    }
+
+    #[test]
+    fn the_preface_is_passed_on_in_one_piece_and_http1_unchanged() {
+        for sent in [PREFACE, b"PUT /a HTTP/1.1\r\n\r\n", b"PRI * HTTP/2.0\r\n\r\nSX\r\n\r\n"] {
+            for chunk_bytes in 1..=sent.len() {
+                let (mut filter, mut output) = (FrameFilter::default(), Vec::new());
+                for chunk in sent.chunks(chunk_bytes) {
+                    assert!(sent != PREFACE || output.is_empty(), "{chunk_bytes}");
+                    if filter.skip(chunk) {
+                        output.extend_from_slice(chunk);
+                    } else {
+                        filter.filter(chunk, &mut output).unwrap();
+                    }
+                }
+                assert_eq!(output, sent, "{chunk_bytes}");
+            }
+        }
     }
 
     #[test]

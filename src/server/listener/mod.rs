@@ -310,7 +310,7 @@ fn http_builder(limits: &ServeLimits, stats: &Arc<ServeStats>) -> auto::Builder<
         .max_frame_size(frames::MAX_PAYLOAD_BYTES as u32)
         .initial_connection_window_size(CONNECTION_WINDOW)
         // Normal clients reach both limits: calls expire during a pause, and messages arrive for streams that have just failed.
-        // `pacing` bounds the work and memory of resets instead.
+        // `pacing` bounds the work and memory of resets instead. h2 remembers its own resets for 5 s, up to twice `max_streams`.
         .max_pending_accept_reset_streams(usize::MAX)
         .max_local_error_reset_streams(None);
     builder

@@ -258,7 +258,8 @@ async fn idle_connection_is_closed_without_a_response() {
 #[tokio::test]
 async fn invalid_headers_get_a_problem_document() {
     let server = Server::start(router(), short(TIMEOUT)).await;
-    let long_header = format!("GET / HTTP/1.1\r\nhost: a\r\nx: {}\r\n\r\n", "y".repeat(300_000));
+    // hyper's buffer can grow to twice its limit. The router rejects what fits into it.
+    let long_header = format!("GET / HTTP/1.1\r\nhost: a\r\nx: {}\r\n\r\n", "y".repeat(600_000));
     let target_of = |length| format!("GET /{} HTTP/1.1\r\nhost: a\r\n\r\n", "k".repeat(length));
     let (long_target, longer_target) = (target_of(70_000), target_of(400_000));
     let many_headers = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(200));

@@ -555,12 +555,14 @@ async fn closing(shared: Arc<NodeShared>) {
         .await;
 }
 
-/// Makes the allocator return freed memory. mimalloc purges after one second, but only when a page-sized block is freed. An idle member
-/// would otherwise keep its peak memory.
+/// Makes the allocator return freed memory. mimalloc does that only after thousands of further allocations, so an idle member would
+/// keep its peak memory.
 async fn release_memory() {
+    // Freed memory is due after one second instead of four.
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20)));
+        mimalloc::collect(false);
     }
 }
 

@@ -110,7 +110,7 @@ impl Book {
         let later = |last: Micros| elapsed.max(last + 1);
         let last = self
             .last_time
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |last| Some(later(last)));
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |last| Some(later(last)));
         last.map_or(elapsed, later)
     }
 

@@ -24,7 +24,7 @@ pub fn free_ports<const N: usize>() -> [u16; N] {
     loop {
         // The end of the range is the same for each N. Otherwise a later round would repeat a port that a server has yet to bind.
         let start = |next: u16| if next + N as u16 > EACH { 1 } else { next };
-        let next = NEXT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| Some(start(next) + N as u16));
+        let next = NEXT.try_update(Ordering::Relaxed, Ordering::Relaxed, |next| Some(start(next) + N as u16));
         let first = OWN.0 + start(next.unwrap());
         let ports = std::array::from_fn(|at| first + at as u16);
         // Probe by connecting. A temporary listener could be inherited by a concurrently forked process until it calls exec.

@@ -23,9 +23,7 @@ pub fn not_tested(what: &str) {
 /// Returns the program of this build.
 pub fn metcd_path() -> &'static str {
     static PATH: LazyLock<String> = LazyLock::new(|| {
-        // An older cargo sets the variable only while it compiles a suite. Suites are in `deps`, next to the program.
-        let next_to_deps = || Some(std::env::current_exe().ok()?.parent()?.with_file_name("metcd").to_str()?.to_owned());
-        let path = std::env::var("CARGO_BIN_EXE_metcd").ok().or_else(next_to_deps).unwrap();
+        let path = std::env::var("CARGO_BIN_EXE_metcd").expect("run the suite with cargo, or set CARGO_BIN_EXE_metcd to the program");
         assert!(
             std::path::Path::new(&path).exists(),
             "{path} does not exist: set CARGO_BIN_EXE_metcd to the program"

@@ -5,15 +5,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncContextDecorator
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Generic, TypeVar
 from weakref import WeakSet
 
 from ._errors import LockBusy, LockLost
 from ._lease import AsyncHeld
 from ._lock import AsyncLock
 from ._unused import NeedsBlock
-
-H = TypeVar("H", bound=AsyncHeld)
 
 RELEASED_BY_BLOCK = "the end of its block releases this lock: use either a block, or acquire() and release()"
 
@@ -29,14 +26,14 @@ class NotOwner(LockLost, RuntimeError):
 
 
 @dataclass(eq=False)
-class _Holding(Generic[H]):
+class _Holding[H: AsyncHeld]:
     held: H
     task: object
     # Cancels the block after a loss.
     scope: AbstractAsyncContextManager[None] | None = None
 
 
-class AsyncClaim(NeedsBlock, AsyncContextDecorator, Generic[H]):
+class AsyncClaim[H: AsyncHeld](NeedsBlock, AsyncContextDecorator):
     """Holds a lease or a lock during each of its blocks."""
 
     def __init__(self, obtain: Callable[[], Awaitable[H]]) -> None:

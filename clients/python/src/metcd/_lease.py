@@ -76,7 +76,7 @@ class Keeper:
         """Needs no permission, because each user can see a lease without keys."""
         try:
             lease = (await self._transport.send(Request("GET", f"/v1/leases/{self.id}", urgent=True))).json()
-        except (LeaseLost, PermissionDenied):
+        except LeaseLost, PermissionDenied:
             return False
         return not (lease.get("keys") or lease.get("keys_base64"))
 

@@ -4,9 +4,9 @@ import base64
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
-Json: TypeAlias = dict[str, Any]
+type Json = dict[str, Any]
 
 
 def to_bytes(data: str | bytes) -> bytes:

@@ -5,13 +5,11 @@ import os
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ._client import AsyncClient
 from ._errors import Closed, Error
 from ._threads import Latch, original, start_daemon
-
-T = TypeVar("T")
 
 
 class Portal:
@@ -43,7 +41,7 @@ class Portal:
     def is_open(self) -> bool:
         return not self._closed and self.pid == os.getpid()
 
-    def call(self, action: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None) -> T:
+    def call[T](self, action: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]] | None = None) -> T:
         """Runs an action on the loop.
 
         An exception in the waiting thread, such as KeyboardInterrupt, cancels it. If it has completed, `undo` gets its result.
@@ -121,7 +119,7 @@ class Portal:
             await asyncio.wait(tasks, timeout=0.01)
 
 
-class _Call(Generic[T]):
+class _Call[T]:
     """A task that another thread waits for."""
 
     def __init__(self, action: Callable[[], Awaitable[T]]) -> None:

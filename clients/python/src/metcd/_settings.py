@@ -10,13 +10,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache, partial
 from pathlib import Path
-from typing import TypeAlias
 
 from yarl import URL
 
 from ._token import TokenFunction, checked
 
-File: TypeAlias = str | os.PathLike[str]
+type File = str | os.PathLike[str]
 
 _DEFAULT_PORT = 3379
 # Half of the default of `idempotency.retain`. A later retry could apply a write twice.

@@ -6,20 +6,18 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from ._errors import Closed, Compacted, Error
 from ._model import Json
 from ._transport import NETWORK_ERRORS, Request, Response, Transport, log
-
-T = TypeVar("T")
 
 RECONNECT_PAUSE = 0.1
 # A task that never waits for an item lets other tasks, such as the renewals of its leases, run after this number of seconds.
 _TURN = 0.01
 
 
-async def persist(transport: Transport, action: Callable[[], Awaitable[T]], description: str) -> T:
+async def persist[T](transport: Transport, action: Callable[[], Awaitable[T]], description: str) -> T:
     """Repeats an action until the cluster is available."""
     reported = False
     pause = RECONNECT_PAUSE
@@ -121,7 +119,7 @@ class Stream:
         response.raw.close()
 
 
-class AsyncFeed(Generic[T]):
+class AsyncFeed[T]:
     """An iterator that waits for its next item. A cancelled wait loses no item."""
 
     def __init__(self, transport: Transport, fetch: Callable[[], Awaitable[Iterable[T]]]) -> None:
@@ -181,7 +179,7 @@ class AsyncFeed(Generic[T]):
 
 
 @contextmanager
-def feed_of(transport: Transport, stream: Stream, fetch: Callable[[], Awaitable[Iterable[T]]]) -> Iterator[AsyncFeed[T]]:
+def feed_of[T](transport: Transport, stream: Stream, fetch: Callable[[], Awaitable[Iterable[T]]]) -> Iterator[AsyncFeed[T]]:
     """Yields the items of a connected stream, and closes both afterwards."""
     feed = AsyncFeed(transport, fetch)
     try:

@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from dataclasses import dataclass
-from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Self, TypeAlias, TypeVar
+from typing import Any, Concatenate, NoReturn, Self
 
 from ._claim import RELEASED_BY_BLOCK, AsyncClaim, AsyncMutex, NotOwner
 from ._client import AsyncClient, BaseClient
@@ -23,15 +23,11 @@ from ._settings import Settings
 from ._stream import AsyncFeed
 from ._unused import NeedsBlock
 
-P = ParamSpec("P")
-T = TypeVar("T")
-U = TypeVar("U")
-B = TypeVar("B", bound=NeedsBlock)
 # Creates the asyncio counterpart of an object, for the client of the current process.
-Factory: TypeAlias = Callable[[AsyncClient], T]
+type Factory[T] = Callable[[AsyncClient], T]
 
 
-class Feed(Generic[T]):
+class Feed[T]:
     """An iterator that waits for its next item."""
 
     def __init__(self, portal: Portal, inner: AsyncFeed[T], source: object = None) -> None:
@@ -60,7 +56,7 @@ class Feed(Generic[T]):
 class Mirror(BaseMirror):
     """The result of `Client.mirror`. Any thread can read it."""
 
-    def __init__(self, client: "Client", create: Factory[AsyncMirror]) -> None:
+    def __init__(self, client: Client, create: Factory[AsyncMirror]) -> None:
         self._client = client
         self._create = create
         self._closed = False
@@ -183,7 +179,7 @@ class Lock(Held):
 class _Holding:
     lock: Lock
     # Keeps the client from garbage collection.
-    client: "Client"
+    client: Client
     is_block: bool
     # With gevent, a greenlet.
     thread: threading.Thread
@@ -195,7 +191,7 @@ class Mutex(NeedsBlock):
     Each thread has its own acquisition, which `held` describes. A thread that does not compete can release it, or use it as a fence.
     """
 
-    def __init__(self, client: "Client", create: Factory[AsyncMutex]) -> None:
+    def __init__(self, client: Client, create: Factory[AsyncMutex]) -> None:
         self._client = client
         self._create = create
         self._holdings: list[_Holding] = []
@@ -284,13 +280,13 @@ class Mutex(NeedsBlock):
         holding.lock._release(cause)
 
 
-class _Block(NeedsBlock, AbstractContextManager[U]):
+class _Block[U](NeedsBlock, AbstractContextManager[U]):
     """Runs the start and the end of an `async with` block on the loop, and explains a use outside of `with`."""
 
     _is_reusable = False
 
-    def __init__(
-        self, client: "Client", create: Factory[AbstractAsyncContextManager[T]], wrap: Callable[[Portal, T], U], method: str
+    def __init__[T](
+        self, client: Client, create: Factory[AbstractAsyncContextManager[T]], wrap: Callable[[Portal, T], U], method: str
     ) -> None:
         self._client = client
         self._create: Factory[AbstractAsyncContextManager[Any]] = create
@@ -342,8 +338,8 @@ class _Block(NeedsBlock, AbstractContextManager[U]):
         raise TypeError(self._advice)
 
 
-def _blocking(method: Callable[Concatenate[AsyncClient, P], Awaitable[T]]) -> Callable[Concatenate["Client", P], T]:
-    def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
+def _blocking[**P, T](method: Callable[Concatenate[AsyncClient, P], Awaitable[T]]) -> Callable[Concatenate[Client, P], T]:
+    def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         # The thread of the loop has no acquisition.
         if isinstance(fence := kwargs.get("fence"), Mutex):
             kwargs["fence"] = fence._usable().lock
@@ -354,21 +350,21 @@ def _blocking(method: Callable[Concatenate[AsyncClient, P], Awaitable[T]]) -> Ca
     return call
 
 
-def _deferred(
-    method: Callable[Concatenate[AsyncClient, P], T], wrap: Callable[["Client", Factory[T]], B]
-) -> Callable[Concatenate["Client", P], B]:
+def _deferred[**P, T, B: NeedsBlock](
+    method: Callable[Concatenate[AsyncClient, P], T], wrap: Callable[[Client, Factory[T]], B]
+) -> Callable[Concatenate[Client, P], B]:
     """The result starts no thread until its first use, so a module can create it before a fork."""
 
-    def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> B:
+    def call(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> B:
         return wrap(self, lambda client: method(client, *args, **kwargs))._remind(method.__name__, "with")
 
     functools.update_wrapper(call, method)
     return call
 
 
-def _entering(
+def _entering[**P, T, U](
     method: Callable[Concatenate[AsyncClient, P], AbstractAsyncContextManager[T]], wrap: Callable[[Portal, T], U]
-) -> Callable[Concatenate["Client", P], AbstractContextManager[U]]:
+) -> Callable[Concatenate[Client, P], AbstractContextManager[U]]:
     return _deferred(method, lambda client, create: _Block(client, create, wrap, method.__name__))
 
 

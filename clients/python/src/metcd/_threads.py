@@ -9,9 +9,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 def _has_greenlets() -> bool:
@@ -41,7 +39,7 @@ def start_daemon(work: Callable[[], None]) -> None:
         threading.Thread(target=work, name="metcd", daemon=True).start()
 
 
-async def run_in_daemon(work: Callable[[], T]) -> T:
+async def run_in_daemon[T](work: Callable[[], T]) -> T:
     """Runs blocking work in a new thread. The pool of the event loop can be full of the application's jobs, and delays the exit."""
     loop = asyncio.get_running_loop()
     done = asyncio.Event()
@@ -59,7 +57,7 @@ async def run_in_daemon(work: Callable[[], T]) -> T:
     try:
         start_daemon(run)
     except RuntimeError:
-        # Python 3.12 starts no thread after the end of the main thread, although exit handlers still run.
+        # The process has reached its limit of threads.
         return work()
     await done.wait()
     if errors:

@@ -4,13 +4,13 @@ import asyncio
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeAlias
+from typing import Any
 
 from ._errors import Closed, Unavailable
 from ._threads import run_in_daemon
 
-TokenFunction: TypeAlias = Callable[[], str | Awaitable[str]]
-_Spawn: TypeAlias = Callable[[Coroutine[Any, Any, str]], "asyncio.Task[str]"]
+type TokenFunction = Callable[[], str | Awaitable[str]]
+type _Spawn = Callable[[Coroutine[Any, Any, str]], asyncio.Task[str]]
 
 # A call of the function that hangs is abandoned after this number of seconds.
 _MAX_FETCH = 30
@@ -47,7 +47,7 @@ class Token:
             raise Closed("the client is closed")
         return fetching.result()
 
-    def _store(self, fetched: "asyncio.Task[str]") -> None:
+    def _store(self, fetched: asyncio.Task[str]) -> None:
         self._fetching = None
         if not fetched.cancelled() and fetched.exception() is None:
             self._cached = fetched.result()

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from numbers import Real
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 import aiohttp
@@ -24,8 +24,6 @@ from ._model import Json, to_bytes
 from ._session import idempotency_key
 from ._settings import Settings
 from ._token import Token
-
-T = TypeVar("T")
 
 log = logging.getLogger("metcd")
 
@@ -90,7 +88,7 @@ class Request:
 class Response:
     raw: aiohttp.ClientResponse
     body: bytes
-    member: "Member"
+    member: Member
     # The start of the successful attempt, on the monotonic clock.
     sent_at: float
 
@@ -123,7 +121,7 @@ class Member:
     # False if `limits.max_timeout` of the member is below the timeout of an attempt.
     takes_timeout: bool = True
     # The last health check. All streams to the member share it.
-    check: "asyncio.Task[bool] | None" = None
+    check: asyncio.Task[bool] | None = None
     checked_at: float = -math.inf
     failed_at: float = -math.inf
     # The last failure or cancellation of a request.
@@ -170,7 +168,7 @@ class Transport:
         self._members = [Member(url) for url in settings.endpoints]
         self._token = Token(settings.token, self.spawn)
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts a task that `close` cancels."""
         task = asyncio.create_task(work, name="metcd")
         self._tasks.add(task)
@@ -416,7 +414,7 @@ class Transport:
         return member.connections
 
 
-def _close_unused(attempt: "asyncio.Task[Response]") -> None:
+def _close_unused(attempt: asyncio.Task[Response]) -> None:
     if not attempt.cancelled() and attempt.exception() is None:
         attempt.result().raw.close()
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
-from typing import Literal, Protocol, TypeAlias
+from typing import Literal, Protocol
 
 from ._model import Json, KeyValue, read_kv, write_field
 
@@ -64,7 +64,8 @@ class Delete:
     prefix: bool = False
 
 
-Operation: TypeAlias = Put | Get | Delete
+# A `type` statement would not work with `isinstance`.
+Operation = Put | Get | Delete
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,10 +8,7 @@ import warnings
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncContextDecorator
 from types import CodeType, FrameType, TracebackType
-from typing import ClassVar, Self, TypeVar, cast
-
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Awaitable[object]])
+from typing import ClassVar, Self, cast
 
 
 class _Reminder:
@@ -45,7 +42,7 @@ class _Reminder:
             is_mistake = self._is_statement(self._sys._getframe().f_back) or (
                 not self._is_reusable and self._is_never_read(self._code, self._offset, is_script=self._is_script)
             )
-        except (AttributeError, NameError, TypeError):
+        except AttributeError, NameError, TypeError:
             # The exit has already cleared the module `dis`.
             return
         if is_mistake:
@@ -76,7 +73,7 @@ class _Reminder:
     def _mentions(cls, code: CodeType, name: str, *, is_global: bool) -> int:
         count = 0
         if name in (code.co_names if is_global else code.co_varnames):
-            # Newer releases of Python combine two variables in one instruction.
+            # One instruction can have two variables.
             uses = (one.argval for one in cls._instructions(code) if any(kind in one.opname for kind in ("_FAST", "_GLOBAL", "_NAME")))
             arguments = (use if isinstance(use, tuple) else (use,) for use in uses)
             count = sum(names.count(name) for names in arguments)
@@ -113,7 +110,7 @@ class NeedsBlock:
             self._reminder.is_due = False
 
 
-class AsyncBlock(NeedsBlock, AbstractAsyncContextManager[T]):
+class AsyncBlock[T](NeedsBlock, AbstractAsyncContextManager[T]):
     """Adds the warning to the context manager of a generator."""
 
     _is_reusable = False
@@ -121,7 +118,7 @@ class AsyncBlock(NeedsBlock, AbstractAsyncContextManager[T]):
     def __init__(self, manager: AbstractAsyncContextManager[T]) -> None:
         self._manager = manager
 
-    def __call__(self, function: F) -> F:
+    def __call__[F: Callable[..., Awaitable[object]]](self, function: F) -> F:
         self._dismiss_reminder()
         return cast(AsyncContextDecorator, self._manager)(function)
 

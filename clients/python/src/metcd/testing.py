@@ -132,7 +132,7 @@ def _is_ready(port: int, name: str) -> bool:
         with closing(HTTPConnection("127.0.0.1", port, timeout=5)) as connection:
             connection.request("GET", "/status")
             status = json.load(connection.getresponse())
-    except (OSError, HTTPException, ValueError):
+    except OSError, HTTPException, ValueError:
         return False
     # The fixture must never delete the keys of another server.
     return bool(status.get("name") == name and status.get("ready"))

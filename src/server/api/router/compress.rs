@@ -17,7 +17,7 @@ use tower_http::compression::predicate::{NotForContentType, Predicate, SizeAbove
 use crate::listener::charge_compression;
 
 /// Shorter bodies fit into one packet without compression.
-const MIN_BYTES: u16 = 1024;
+const MIN_BYTES: u64 = 1024;
 
 /// Returns whether responses for this path can be compressed.
 pub(super) fn is_page(path: &str) -> bool {
@@ -51,7 +51,16 @@ where
         .and(NotForContentType::const_new("application/x-ndjson"))
         .and(WithinBudget { may_be_gzip });
     let layer = CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(predicate);
-    let Ok(mut response) = layer.layer(service_fn(serve)).oneshot(request).await;
+    // If the client accepts no coding, the layer replaces the status with 406, although a deletion has been applied.
+    let service = service_fn(serve).map_response(|mut response: Response| {
+        let status = response.status();
+        response.extensions_mut().insert(status);
+        response
+    });
+    let Ok(mut response) = layer.layer(service).oneshot(request).await;
+    if let Some(status) = response.extensions_mut().remove() {
+        *response.status_mut() = status;
+    }
     if is_head {
         // The uncompressed length could differ from the length that a GET returns.
         response.headers_mut().remove(header::CONTENT_LENGTH);
@@ -64,7 +73,7 @@ mod tests {
     use std::io::Read as _;
 
     use axum::body::to_bytes;
-    use http::HeaderValue;
+    use http::{HeaderValue, StatusCode};
 
     use super::*;
 
@@ -112,6 +121,18 @@ mod tests {
                 !headers.contains_key("content-encoding") && body == page.as_bytes(),
                 "{accept_encoding} {content_type}"
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn the_status_is_kept_if_the_client_accepts_no_coding() {
+        for accept_encoding in ["identity;q=0", "br, *;q=0"] {
+            for status in [StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE] {
+                let request = Request::delete("/v1/kv?prefix=a").header("accept-encoding", accept_encoding);
+                let serve = |_| async move { Ok(Response::builder().status(status).body(Body::empty()).unwrap()) };
+                let response = respond(request.body(Body::empty()).unwrap(), serve).await;
+                assert_eq!(response.status(), status, "{accept_encoding}");
+            }
         }
     }
 }

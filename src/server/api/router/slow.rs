@@ -57,7 +57,7 @@ impl SlowRequests {
             (true, logged) if logged < MAX_PER_SECOND => Some(state + 1),
             (true, _) => None,
         };
-        self.second.fetch_update(Ordering::Relaxed, Ordering::Relaxed, admit).is_ok()
+        self.second.try_update(Ordering::Relaxed, Ordering::Relaxed, admit).is_ok()
     }
 }
 

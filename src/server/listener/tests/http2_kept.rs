@@ -1,7 +1,7 @@
 //! Lifetime of HTTP/2 connections. gRPC clients connect in advance and use one connection for all calls.
 
 use futures_util::StreamExt as _;
-use http_body_util::{BodyExt as _, StreamBody};
+use http_body_util::StreamBody;
 use hyper::body::Frame;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::sync::mpsc;

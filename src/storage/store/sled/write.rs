@@ -10,7 +10,7 @@ use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use metcd_core::kv_store::{StoreError, WriteBatch};
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockWriteGuard};
 
 use super::entry::{CHUNK_BYTES, Entry, Record, chunk_count, chunk_key, divide, encode, seal};
 use super::{Buffer, Engine, SEGMENT_BYTES, failed};
@@ -143,7 +143,8 @@ impl Writer {
             buffered.remove(key);
             self.buffered_bytes -= CHANGE_OVERHEAD_BYTES + key.len() + value_bytes(value.as_ref());
         }
-        drop(buffered);
+        // The next step could otherwise take the lock before the waiting readers.
+        RwLockWriteGuard::unlock_fair(buffered);
         for StaleChunks { key, numbers } in stale {
             for n in numbers {
                 self.set(engine, &chunk_key(key, n), None)?;

@@ -179,7 +179,7 @@ pub fn append(name: &str, dir: &Path, seed: u64, sync: bool) {
     // Resume by repeating the newest operation found in any value, because the power failure may have interrupted it. Repeating its
     // completed writes is harmless.
     let newest = (0..KEYS).filter_map(|key| op_of(&read(cluster.ports[0], key)?)).max();
-    for op in newest.unwrap_or(1).. {
+    for op in newest.unwrap_or(1)..=u64::MAX {
         std::thread::scope(|scope| {
             for (key, is_put) in writes(seed, op) {
                 let ports = &cluster.ports;

@@ -292,7 +292,10 @@ fn token_expires_when_unused_and_history_is_kept_until_the_interval_ends() {
     };
     until("a token in use outlives its stored TTL", || {
         let (token, begun) = (login(), Instant::now());
-        let mut times = std::iter::from_fn(|| Some(begun.elapsed()).filter(|_| read_first_revision(&token)));
+        let mut times = std::iter::from_fn(|| {
+            let before_read = begun.elapsed();
+            read_first_revision(&token).then_some(before_read)
+        });
         times.any(|time| time > Duration::from_millis(2_500))
     });
     let token = login();

@@ -397,8 +397,22 @@ pub async fn start_with_short_logs(store: &'static str) -> Cluster {
     Cluster::start(setup.set("raft.snapshot_entries=20").set("raft.keep_entries=5")).await
 }
 
+/// Waits until the leader knows that member 1 has a new entry. From then on, it sends each entry to that member immediately.
+async fn replicate_to_member_1(cluster: &Cluster) {
+    cluster.put_soon(1, "small", "v").await;
+    let written = cluster.status(1).await["wal"]["last_index"].as_u64().unwrap();
+    soon("the acknowledgment of member 1", async || {
+        let table = cluster.get_json(1, "/members").await.unwrap_or_default();
+        let mut members = table["members"].as_array().into_iter().flatten();
+        members.any(|member| member["id"] == 1 && member["match_index"].as_u64() >= Some(written))
+    })
+    .await;
+}
+
 /// Isolates member 1 until it needs a snapshot. Returns the first index that it lacks.
 pub async fn isolate_beyond_the_log(cluster: &Cluster) -> u64 {
+    // After a restart of member 1, the leader can still await its response to one append. It would then send no entry that can fail.
+    replicate_to_member_1(cluster).await;
     cluster.links.isolate(1, &[2, 3]);
     cluster.leader_of(&[2, 3]).await;
     // RocksDB installs a snapshot of this size in steps.

@@ -261,13 +261,15 @@ async fn invalid_headers_get_a_problem_document() {
     // hyper's buffer can grow to twice its limit. The router rejects what fits into it.
     let long_header = format!("GET / HTTP/1.1\r\nhost: a\r\nx: {}\r\n\r\n", "y".repeat(600_000));
     let target_of = |length| format!("GET /{} HTTP/1.1\r\nhost: a\r\n\r\n", "k".repeat(length));
-    let (long_target, longer_target) = (target_of(70_000), target_of(400_000));
+    // Only the last target always overflows the buffer.
+    let [long_target, longer_target, longest_target] = [70_000, 400_000, 600_000].map(target_of);
     let many_headers = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(200));
     for (sent, status, code) in [
         (long_header.as_str(), 431, "headers_too_large"),
         (many_headers.as_str(), 431, "headers_too_large"),
         (long_target.as_str(), 414, "uri_too_long"),
         (longer_target.as_str(), 414, "uri_too_long"),
+        (longest_target.as_str(), 414, "uri_too_long"),
         ("NONSENSE\r\n\r\n", 400, "invalid_request"),
     ] {
         let mut stream = server.connect().await;

@@ -257,6 +257,9 @@ pub(crate) fn run_witness(args: &ConfigArgs) -> Result<(), CliError> {
 pub(super) fn run_with(mut loaded: Loaded, notes: &[String]) -> Result<(), CliError> {
     // Huge pages would give an idle member nine times the memory, without a gain in speed.
     linux::decline_huge_pages();
+    // Only the owner of a page can reuse its blocks. Without this limit per size class, an idle thread keeps each page in which it has
+    // freed a block, so concurrent lists of the sled store need twice the memory. mimalloc has the same limit for thread pools.
+    mimalloc::option_set(mimalloc::sys::mi_option_page_max_reclaim, 32);
     record_generated(&mut loaded);
     let kept_store = startup::keep_stored_backend(&mut loaded);
     let Loaded { config, mut warnings, .. } = loaded;

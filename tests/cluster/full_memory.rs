@@ -288,9 +288,7 @@ async fn memory_rejections(cluster: &Cluster) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_lists_take_turns_and_fail_only_if_one_exceeds_the_memory() {
     for store in stores_or("rocksdb") {
-        // With values of this size, sled exceeds the size of its cache.
-        let mebibytes = if store == "sled" { 512 } else { 384 };
-        let Some(limited) = start_as(Setup::of(1).engines("sled", store), mebibytes).await else {
+        let Some(limited) = start_as(Setup::of(1).engines("sled", store), 384).await else {
             return;
         };
         let (cluster, value) = (&limited.cluster, noise(1_000_000));

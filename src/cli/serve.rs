@@ -257,8 +257,8 @@ pub(crate) fn run_witness(args: &ConfigArgs) -> Result<(), CliError> {
 pub(super) fn run_with(mut loaded: Loaded, notes: &[String]) -> Result<(), CliError> {
     // Huge pages would give an idle member nine times the memory, without a gain in speed.
     linux::decline_huge_pages();
-    // Only the owner of a page can reuse its blocks. Without this limit per size class, an idle thread keeps each page in which it has
-    // freed a block, so concurrent lists of the sled store need twice the memory. mimalloc has the same limit for thread pools.
+    // Without this limit per size class, a thread takes back each of its full pages in which it frees a small block, and keeps it while
+    // idle. Concurrent lists of the sled store then need twice the memory. mimalloc has the same limit for thread pools.
     mimalloc::option_set(mimalloc::sys::mi_option_page_max_reclaim, 32);
     record_generated(&mut loaded);
     let kept_store = startup::keep_stored_backend(&mut loaded);

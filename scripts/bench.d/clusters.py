@@ -5,6 +5,7 @@ import json
 import os
 import shutil
 import signal
+import ssl
 import time
 import urllib.request
 from pathlib import Path
@@ -21,7 +22,9 @@ TICKS = os.sysconf("SC_CLK_TCK")
 def get(url, timeout=2, data=None, method=None):
     token = os.environ.get("METCD_TOKEN")
     request = urllib.request.Request(url, data=data, method=method, headers={"Authorization": f"Bearer {token}"} if token else {})
-    with urllib.request.urlopen(request, timeout=timeout) as response:
+    # urllib's own context keeps the `SSL_CERT_FILE` of the first request, and each cluster has another CA.
+    context = ssl.create_default_context() if url.startswith("https:") else None
+    with urllib.request.urlopen(request, timeout=timeout, context=context) as response:
         return response.read()
 
 

@@ -14,7 +14,8 @@ from generator import Result
 
 NEW_CERTIFICATE = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1"
 CERTIFICATES = [
-    "-subj /CN=ca -keyout ca.key -out ca.pem",
+    # Python rejects a CA without a key usage.
+    "-subj /CN=ca -keyout ca.key -out ca.pem -addext keyUsage=keyCertSign",
     "-subj /CN=member -keyout key.pem -out cert.pem -CA ca.pem -CAkey ca.key -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE",
 ]
 TLS = "--cert-file=cert.pem --key-file=key.pem --peer-cert-file=cert.pem --peer-key-file=key.pem --peer-trusted-ca-file=ca.pem --peer-client-cert-auth"

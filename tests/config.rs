@@ -9,6 +9,19 @@ use metcd_server::config::{self, Config, ConfigError, DEFAULTS, Flag, FlagValue,
 use metcd_server::datadir::DataDir;
 use metcd_storage::wal::WalEngine;
 
+/// Changes to an empty directory, and returns it. The relative default of `node.data_dir` may exist in the checkout.
+fn leave_checkout() -> PathBuf {
+    let empty = Path::new(env!("CARGO_TARGET_TMPDIR")).join("config");
+    std::fs::create_dir_all(&empty).expect("create");
+    std::env::set_current_dir(empty).expect("change");
+    std::env::current_dir().expect("current directory")
+}
+
+fn load_sources(sources: &Sources) -> Result<Loaded, ConfigError> {
+    leave_checkout();
+    config::load(sources)
+}
+
 /// Loads `text` as a file named `node.toml`, under the given environment and `section.key=value` settings.
 fn load(text: &str, env: &[(&str, &str)], sets: &[&str]) -> Result<Loaded, ConfigError> {
     let directory = tempfile::tempdir().expect("tempdir");
@@ -29,7 +42,7 @@ fn load(text: &str, env: &[(&str, &str)], sets: &[&str]) -> Result<Loaded, Confi
             }
         })
         .collect();
-    config::load(&Sources {
+    load_sources(&Sources {
         file: Some(file),
         env,
         flags,
@@ -57,7 +70,7 @@ fn refusals(text: &str, env: &[(&str, &str)], sets: &[&str]) -> Vec<String> {
 
 #[test]
 fn defaults_configure_a_single_member() {
-    let loaded = config::load(&Sources::default()).expect("defaults");
+    let loaded = load_sources(&Sources::default()).expect("defaults");
     let config = loaded.config;
     assert_eq!(config, Config::default());
     assert_eq!(loaded.warnings, Vec::<String>::new());
@@ -190,7 +203,7 @@ fn other_misspelled_variables_warn_but_kubernetes_variables_do_not() {
 
 #[test]
 fn misspelled_variable_for_data_or_access_is_an_error_unless_its_value_is_in_effect() {
-    let here = std::env::current_dir().unwrap();
+    let here = leave_checkout();
     let absolute = format!("node.data_dir={}/volume", here.display());
     let members = ["node.id=1", "cluster.members=1=http://127.0.0.1:3380,2=http://b:1"];
     let peer_tls = ["tls.peer.cert=c", "tls.peer.key=k", "tls.peer.ca=a"];
@@ -236,7 +249,7 @@ fn byte_order_marks_and_utf16_are_accepted() {
             file: Some(file.clone()),
             ..Sources::default()
         };
-        let loaded = config::load(&sources).expect("load");
+        let loaded = load_sources(&sources).expect("load");
         assert_eq!(loaded.config.node.name.as_deref(), Some("k\u{f6}ln"), "{bytes:?}");
         assert_eq!(loaded.config.raft.tick, Duration::from_millis(70));
         assert!(loaded.origins["raft.tick"].ends_with("node.toml:5"));
@@ -409,7 +422,7 @@ fn file_paths_are_relative_to_the_configuration_file() {
         env: vec![("METCD__TLS__PEER__SECRET_FILE".into(), "s".into())],
         ..Sources::default()
     };
-    let config = metcd_server::config::load(&sources).expect("load").config;
+    let config = load_sources(&sources).expect("load").config;
     assert_eq!(config.tls_client.cert, Some(directory.path().join("cert.pem")));
     assert_eq!(config.tls_client.key.as_deref(), Some(Path::new("/k")));
     assert_eq!(config.tls_peer.secret_file.as_deref(), Some(Path::new("s")));
@@ -734,7 +747,7 @@ fn a_tls_setting_is_rejected_without_the_settings_that_it_requires() {
 
 #[test]
 fn every_key_reaches_the_configuration() {
-    let lines = config::show(&config::load(&Sources::default()).expect("defaults"))
+    let lines = config::show(&load_sources(&Sources::default()).expect("defaults"))
         .lines()
         .filter(|line| line.contains('=') || line.ends_with("not set"))
         .count();
@@ -752,7 +765,7 @@ fn every_key_reaches_the_configuration() {
 fn the_three_node_files_are_one_cluster() {
     let load = |n: u64| {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("config/node{n}.toml"));
-        config::load(&Sources {
+        load_sources(&Sources {
             file: Some(file),
             ..Sources::default()
         })

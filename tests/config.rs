@@ -9,8 +9,9 @@ use metcd_server::config::{self, Config, ConfigError, DEFAULTS, Flag, FlagValue,
 use metcd_server::datadir::DataDir;
 use metcd_storage::wal::WalEngine;
 
-/// Changes to an empty directory, and returns it. The relative default of `node.data_dir` may exist in the checkout.
-fn leave_checkout() -> PathBuf {
+/// Changes the working directory of the process to an empty one, and returns its path. `config::load` and `Config::default` read the
+/// member ID from `./metcd-data`, which can exist in the checkout.
+fn enter_empty_directory() -> PathBuf {
     let empty = Path::new(env!("CARGO_TARGET_TMPDIR")).join("config");
     std::fs::create_dir_all(&empty).expect("create");
     std::env::set_current_dir(empty).expect("change");
@@ -18,7 +19,7 @@ fn leave_checkout() -> PathBuf {
 }
 
 fn load_sources(sources: &Sources) -> Result<Loaded, ConfigError> {
-    leave_checkout();
+    enter_empty_directory();
     config::load(sources)
 }
 
@@ -203,7 +204,7 @@ fn other_misspelled_variables_warn_but_kubernetes_variables_do_not() {
 
 #[test]
 fn misspelled_variable_for_data_or_access_is_an_error_unless_its_value_is_in_effect() {
-    let here = leave_checkout();
+    let here = enter_empty_directory();
     let absolute = format!("node.data_dir={}/volume", here.display());
     let members = ["node.id=1", "cluster.members=1=http://127.0.0.1:3380,2=http://b:1"];
     let peer_tls = ["tls.peer.cert=c", "tls.peer.key=k", "tls.peer.ca=a"];

@@ -5,6 +5,7 @@
 pub(super) mod batch;
 pub(super) mod compare;
 pub(super) mod guard;
+mod hunks;
 pub(super) mod moment;
 pub(super) mod show;
 pub(super) mod space;

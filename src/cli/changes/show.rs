@@ -1,22 +1,19 @@
 //! Prints differences: one line per key, a unified diff, or a summary.
 
 use std::collections::HashSet;
-use std::time::Duration;
 
 use metcd_client::KeyValue;
 use metcd_client::v1::set_bytes;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
-use similar::TextDiff;
 
 use super::batch::Write;
 use super::compare::Difference;
+use super::hunks::hunks;
 use crate::cli::client::Session;
 use crate::cli::io::output::{Format, argument, colours, print_styled, visible, warn};
 use crate::cli::{CliError, print};
 
-/// The search for the shortest diff is quadratic. After this time, the remaining lines are shown as replaced.
-const DIFF_TIMEOUT: Duration = Duration::from_millis(500);
 /// Number of keys that a message names.
 const NAMED: usize = 5;
 
@@ -125,14 +122,12 @@ impl Difference {
             return print(&format!("Binary values {from}, {old} bytes, and {to}, {new} bytes, differ\n"));
         }
         let [old, new] = values.map(|value| visible(value, true));
-        let lines = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new);
-        // Values rarely have a trailing newline, so mention it only if it changed.
-        let is_told = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
-        let shown = lines.unified_diff().header(&from, &to).missing_newline_hint(is_told).to_string();
-        if shown.is_empty() {
+        let hunks = hunks(&old, &new);
+        if hunks.is_empty() {
             // The only value is empty, or the escaped texts are equal.
             return print(&format!("Values {from} and {to} differ\n"));
         }
+        let shown = format!("--- {from}\n+++ {to}\n{hunks}");
         let coloured = |(number, line): (usize, &str)| match (number, line.bytes().next()) {
             (0 | 1, _) => format!("\x1b[1m{line}\x1b[0m\n"),
             (_, Some(b'-')) => format!("\x1b[31m{line}\x1b[0m\n"),

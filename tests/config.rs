@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use metcd_harness::assert_contains;
-use metcd_server::config::{self, Config, ConfigError, DEFAULTS, Flag, FlagValue, Loaded, LogPeriod, Sources};
-use metcd_server::datadir::DataDir;
+use metcd_setup::config::{self, Config, ConfigError, DEFAULTS, Flag, FlagValue, Loaded, LogPeriod, Sources};
+use metcd_setup::datadir::DataDir;
 use metcd_storage::wal::WalEngine;
 
 /// Changes the working directory of the process to an empty one, and returns its path. `config::load` and `Config::default` read the
@@ -328,7 +328,7 @@ fn a_tilde_is_the_home_directory_in_every_layer() {
     let config = load("", &[], &["node.data_dir=~"]).expect("load").config;
     assert_eq!(config.node.data_dir, home);
     let backup = load("[backup]\nurl = \"~/backup\"\n", &[], &[]).expect("load").config.backup;
-    let location = metcd_server::config::BackupLocation::Directory(home.join("backup"));
+    let location = metcd_setup::config::BackupLocation::Directory(home.join("backup"));
     assert_eq!(backup.url.map(|url| url.location), Some(location));
     // Check every key that holds a path.
     for (path, _) in OTHER.iter().filter(|(_, value)| *value == PATH) {

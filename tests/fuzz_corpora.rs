@@ -116,7 +116,7 @@ fn fuzz_lock_file_lists_every_dependency() {
         text.parse().unwrap_or_else(|e| panic!("{}: {e}", path.display()))
     };
     let lock = read("fuzz/Cargo.lock");
-    for directory in [".", "src/core", "src/storage", "src/server"] {
+    for directory in [".", "src/core", "src/storage", "src/setup", "src/server"] {
         let manifest = read(&format!("{directory}/Cargo.toml"));
         let required = manifest["dependencies"]
             .as_table()
@@ -650,5 +650,5 @@ fn texts() {
             write(target, name, text.as_bytes());
         }
     }
-    write("config_file", "defaults", metcd_server::config::DEFAULTS.as_bytes());
+    write("config_file", "defaults", metcd_setup::config::DEFAULTS.as_bytes());
 }

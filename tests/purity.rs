@@ -77,7 +77,7 @@ const WALL_CLOCK_USERS: &[(&str, &str)] = &[
         "server/recovery/new_cluster.rs",
         "the first revision of a restore, which is valid with any clock",
     ),
-    ("server/tls/time.rs", "certificate validity"),
+    ("setup/tls/time.rs", "certificate validity"),
     (
         "server/raft_loop/time_of_day.rs",
         "informational timestamps of changes, and the age of a cluster",

@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use metcd_server::config::{self, Config, Sources};
 use metcd_server::startup::files;
+use metcd_setup::config::{self, Config, Sources};
 
 use super::client::ClientArgs;
 use super::io::output::warn;

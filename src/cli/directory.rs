@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 
 use indicatif::ProgressBar;
 use metcd_client::KeyValue;
-use metcd_server::config::MAX_VALUE_BYTES;
+use metcd_setup::config::MAX_VALUE_BYTES;
 
 use super::CliError;
 use super::changes::compare::State;

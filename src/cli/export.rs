@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use indicatif::ProgressBar;
 use metcd_client::Range;
-use metcd_server::config::expand_home;
+use metcd_setup::config::expand_home;
 use serde_json::json;
 
 use super::changes::compare::{State, list_at};

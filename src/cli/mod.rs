@@ -220,7 +220,7 @@ fn inspect_wal(command: &WalCommand) -> Result<(), CliError> {
     let mut stdout = std::io::stdout().lock();
     let (WalCommand::Dump { dir } | WalCommand::Verify { dir }) = command;
     // Accept the data directory as well.
-    let inside = metcd_server::datadir::names::locate(&metcd_server::config::own_directory(dir, false), "wal");
+    let inside = metcd_setup::datadir::names::locate(&metcd_setup::config::own_directory(dir, false), "wal");
     let dir = if inside.is_dir() { &inside } else { dir };
     let looked = match command {
         WalCommand::Dump { .. } => wal::dump(dir, &mut stdout),

@@ -21,7 +21,7 @@ pub const TARGETS: &[Target] = &[
     ("urls", crate::api::http::fuzzing::urls),
     ("json_bodies", json_bodies),
     ("headers", headers),
-    ("config_file", crate::config::fuzzing::config_file),
+    ("config_file", metcd_setup::config::fuzzing::config_file),
 ];
 
 /// Decodes and validates the body of a `POST /raft`, then steps a member with its messages.

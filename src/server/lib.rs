@@ -7,11 +7,8 @@
 //! | [`transport`] | Messages and snapshots between peers, as HTTP POSTs (step 3) |
 //! | [`listener`] | Connections: TLS, HTTP/1.1, HTTP/2, timeouts, limits, graceful shutdown |
 //! | [`startup`] | The start and the stop of a member, its first start, and its checks of the cluster's identity |
-//! | [`datadir`] | The lock, the identity and the other small files of the data directory |
 //! | [`recovery`] | The opening of stored data, restores and disaster recovery |
 //! | [`backup`] | The continuous backup |
-//! | [`config`] | The settings: defaults, file, environment and flags |
-//! | [`tls`] | Certificates and peer authentication |
 //! | [`telemetry`] | The log, the audit log and their files |
 
 // Set here instead of in Cargo.toml, so that tests can use `unwrap` and `expect`.
@@ -19,8 +16,6 @@
 
 pub mod api;
 pub mod backup;
-pub mod config;
-pub mod datadir;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub mod fuzzing;
 pub mod listener;
@@ -28,5 +23,4 @@ mod raft_loop;
 pub mod recovery;
 pub mod startup;
 pub mod telemetry;
-pub mod tls;
 mod transport;

@@ -126,7 +126,7 @@ pub struct Module {
 }
 
 /// The crates below the root. Each is a directory of the source, and counts as a module.
-pub const CRATES: [&str; 3] = ["core", "storage", "server"];
+pub const CRATES: [&str; 4] = ["core", "storage", "setup", "server"];
 
 /// The modules by their path. The path of the root is empty.
 pub struct Crate(pub BTreeMap<Segments, Module>);
@@ -249,7 +249,7 @@ impl Crate {
         for (at, segment) in path.iter().enumerate() {
             match segment.as_str() {
                 "crate" => module.truncate(usize::from(from.first().is_some_and(|first| CRATES.contains(&first.as_str())))),
-                "metcd_core" | "metcd_storage" | "metcd_server" => module = vec![segment["metcd_".len()..].to_owned()],
+                "metcd_core" | "metcd_storage" | "metcd_setup" | "metcd_server" => module = vec![segment["metcd_".len()..].to_owned()],
                 "super" => drop(module.pop()),
                 "self" => {}
                 name => match self.find(&module, name, at + 1 < path.len(), globs) {

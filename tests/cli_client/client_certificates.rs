@@ -9,7 +9,7 @@ use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
 use metcd::client::{Client, Outcome, Trust};
 use metcd_harness::{ServerProcess, free_ports, program};
-use metcd_server::tls::Connector;
+use metcd_setup::tls::Connector;
 use prost_reflect::{DescriptorPool, Kind};
 
 use crate::launcher::launch;

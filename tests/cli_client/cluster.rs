@@ -164,7 +164,7 @@ fn status_shows_releases_that_differ() {
 fn member_update_rejects_another_scheme_except_for_a_single_member() {
     let secrets = tempfile::tempdir().unwrap();
     let secret = secrets.path().join("secret");
-    std::fs::write(&secret, metcd_server::tls::PeerSecret::random().reveal()).unwrap();
+    std::fs::write(&secret, metcd_setup::tls::PeerSecret::random().reveal()).unwrap();
     let with_tls = format!("--set=tls.peer.secret_file={}", secret.display());
     let url_of = |server: &Server, at: usize| {
         server.json(&["member", "list"])["members"][at]["peer_url"]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use metcd::client::Trust;
 use metcd_harness::{REQUEST_TIMEOUT, ServerProcess, assert_contains, free_port, free_ports, program};
-use metcd_server::tls::{Authority, Issued};
+use metcd_setup::tls::{Authority, Issued};
 use serde_json::{Value, json};
 use tokio_rustls::rustls::{ClientConnection, StreamOwned};
 

@@ -75,7 +75,7 @@ fn socket_replaces_the_port_and_only_the_file_of_a_crashed_member() {
 fn sockets_work_with_tls_users_and_the_flags_of_etcd() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let (authority, ca) = metcd_server::tls::Authority::create().unwrap();
+    let (authority, ca) = metcd_setup::tls::Authority::create().unwrap();
     let issued = authority.sign_peer(&["localhost".to_owned()], 365).unwrap();
     for (name, text) in [("ca", &ca.cert), ("cert", &issued.cert), ("key", &issued.key)] {
         std::fs::write(dir.join(name), text).unwrap();

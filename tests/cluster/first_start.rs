@@ -1,7 +1,7 @@
 //! The first start of an empty or restored directory, in each start order: at most one cluster acknowledges writes.
 
 use metcd_harness::{Cluster, SOON, ServerProcess, Setup, eventually, metcd_path, nowhere, program, soon};
-use metcd_server::datadir::origin::Claim;
+use metcd_setup::datadir::origin::Claim;
 use serde_json::{Value, json};
 
 use crate::identity::{back_up, is_blocked, join, metcd, recover, restore, serves_with_a_warning, standalone, start_with, waits};

@@ -3,7 +3,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use metcd_harness::{Cluster, SOON, Setup, SmallDisk, binary, copy_dir, eventually, noise, program};
-use metcd_server::tls::PeerSecret;
+use metcd_setup::tls::PeerSecret;
 use metcd_storage::snapshot::files;
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use metcd_harness::{Cluster, Setup};
-use metcd_server::tls::{Authority, CertFiles, Issued, PeerFiles, PeerKeys, PeerSecret};
+use metcd_setup::tls::{Authority, CertFiles, Issued, PeerFiles, PeerKeys, PeerSecret};
 
 use crate::secured::restart;
 use crate::support::until_leaderless;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use metcd_harness::{Cluster, Node, SOON, Setup, eventually, soon};
-use metcd_server::tls::{PeerKeys, PeerSecret};
+use metcd_setup::tls::{PeerKeys, PeerSecret};
 use reqwest::Method;
 use serde_json::json;
 use tokio::net::TcpStream;
@@ -219,6 +219,6 @@ async fn failed_handshakes_and_logins_cause_no_election() {
 
 /// Lets the proxies of a secured cluster terminate peer TLS.
 pub fn peer_tls(secret: &std::path::Path) -> metcd_harness::PeerTls {
-    let keys = metcd_server::tls::PeerKeys::open(secret).unwrap();
+    let keys = metcd_setup::tls::PeerKeys::open(secret).unwrap();
     (keys.server_config().unwrap().into(), keys.client_config().unwrap().into())
 }

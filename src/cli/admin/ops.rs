@@ -121,7 +121,7 @@ pub(crate) async fn status(session: &Session) -> Result<(), CliError> {
             return Err(error.clone().into());
         }
         let reasons: Vec<String> = seen.iter().map(|seen| reason(&seen.status)).collect();
-        if reasons.iter().any(|reason| reason.contains(metcd_server::tls::TLS_FAILED)) {
+        if reasons.iter().any(|reason| reason.contains(metcd_setup::tls::TLS_FAILED)) {
             return Err(ClientError::Unreachable(reasons.join("; ")).into());
         }
         return Err(CliError::Failed(format!(
@@ -396,7 +396,7 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
 
 /// Takes the health of peers from the local member, because the pinned certificate cannot verify them.
 async fn ask_about_unverified(client: &Client, seen: &mut [MemberRow], timeout: Duration) {
-    let is_unverified = |seen: &&mut MemberRow| seen.known.is_some() && reason(&seen.status).contains(metcd_server::tls::TLS_FAILED);
+    let is_unverified = |seen: &&mut MemberRow| seen.known.is_some() && reason(&seen.status).contains(metcd_setup::tls::TLS_FAILED);
     let unverified: Vec<&mut MemberRow> = seen.iter_mut().filter(is_unverified).collect();
     if unverified.is_empty() {
         return;

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use metcd_server::config::{self, Flag, FlagValue, Sources};
-use metcd_server::datadir::DataDir;
 use metcd_server::recovery::{self, RecoveryError, Restored};
+use metcd_setup::config::{self, Flag, FlagValue, Sources};
+use metcd_setup::datadir::DataDir;
 use metcd_storage::snapshot::etcd::{EtcdFileError, is_etcd_file};
 use metcd_storage::snapshot::{SnapshotError, verify_file};
 

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use metcd_server::tls::Socket;
+use metcd_setup::tls::Socket;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const MAX_HEADERS: usize = 64;

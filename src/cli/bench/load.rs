@@ -14,7 +14,7 @@ use http::Uri;
 use metcd_client::Trust;
 use metcd_client::socket_url::SocketUrl;
 use metcd_core::testing::random::Random;
-use metcd_server::tls::secure;
+use metcd_setup::tls::secure;
 use tokio::net::TcpStream;
 use tokio::task::LocalSet;
 use tokio::time::{sleep, sleep_until};

@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use metcd_server::config::{BackupLocation, BackupUrl};
+use metcd_setup::config::{BackupLocation, BackupUrl};
 
 use super::ca::read;
 use super::{PRIVATE, failed, make_directory, secret_line, write_new};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use metcd_server::tls::{Authority, Issued};
+use metcd_setup::tls::{Authority, Issued};
 
 use super::{PRIVATE, PUBLIC, failed, write_new};
 use crate::cli::CliError;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use metcd_server::tls::Authority;
+use metcd_setup::tls::Authority;
 
 use super::ca::{authority, read};
 use super::{PRIVATE, PUBLIC, failed, make_directory, replace, write_new};

@@ -12,7 +12,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use metcd_server::tls::PeerSecret;
+use metcd_setup::tls::PeerSecret;
 
 use super::client::ClientArgs;
 use super::{CliError, print};

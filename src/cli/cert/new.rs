@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use http::Uri;
 use metcd_core::state::auth::first_token;
-use metcd_server::tls::time::now;
-use metcd_server::tls::{Authority, Issued, SERVER_DAYS, describe_pem};
+use metcd_setup::tls::time::now;
+use metcd_setup::tls::{Authority, Issued, SERVER_DAYS, describe_pem};
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::ca::{authority, read};
@@ -342,7 +342,7 @@ fn configuration(member: &Member, data_dir: &str, new: &BTreeMap<u64, Member>, t
         )
     };
     let comment = match Path::new(data_dir).is_relative() {
-        true => metcd_server::config::generated::FIRST_START_LINE,
+        true => metcd_setup::config::generated::FIRST_START_LINE,
         false => "",
     };
     let data_dir = toml::Value::from(data_dir);

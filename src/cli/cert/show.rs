@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use metcd_server::tls::{Description, describe, describe_pem, presented_by};
+use metcd_setup::tls::{Description, describe, describe_pem, presented_by};
 use serde_json::json;
 
 use super::failed;

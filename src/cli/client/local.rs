@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use metcd_server::config::{self, Sources};
-use metcd_server::datadir::address::LocalAddress;
-use metcd_server::datadir::{ADMIN_TOKEN, DataDir};
+use metcd_setup::config::{self, Sources};
+use metcd_setup::datadir::address::LocalAddress;
+use metcd_setup::datadir::{ADMIN_TOKEN, DataDir};
 
 use crate::cli::CliError;
 

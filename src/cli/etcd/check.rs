@@ -5,10 +5,10 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use metcd_server::config::{Config, own_directory};
-use metcd_server::datadir::{DataDir, etcd};
 use metcd_server::recovery;
 use metcd_server::startup::{files, obstacles_at_peers};
+use metcd_setup::config::{Config, own_directory};
+use metcd_setup::datadir::{DataDir, etcd};
 use metcd_storage::disk;
 use metcd_storage::snapshot::etcd::{Directory, Survey};
 use metcd_storage::store::StoreBackend;

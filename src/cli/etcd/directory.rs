@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use metcd_server::config::own_directory;
-use metcd_server::datadir::origin::Origin;
-use metcd_server::datadir::{DataDir, Identity, etcd};
 use metcd_server::recovery;
+use metcd_setup::config::own_directory;
+use metcd_setup::datadir::origin::Origin;
+use metcd_setup::datadir::{DataDir, Identity, etcd};
 use metcd_storage::snapshot::etcd as etcd_snapshot;
 
 use super::flags::DEFAULT_PEER_URL;
@@ -28,7 +28,7 @@ impl Directory {
         let path = &own_directory(given, true);
         let identity = Identity::read(path).ok().flatten().filter(|_| DataDir::is_bound(path));
         let of_metcd = identity.map(|identity| Directory {
-            peer_url: metcd_server::datadir::advertised::read(path).peer_url().map(str::to_owned),
+            peer_url: metcd_setup::datadir::advertised::read(path).peer_url().map(str::to_owned),
             member: (identity.node_id)
                 .zip((Origin::read(path).founding.map(|founding| founding.fingerprint)).or(identity.cluster_id))
                 .filter(|_| !input.is_true("force-new-cluster") && !etcd::is_owned_by_etcd(path)),

@@ -22,8 +22,8 @@ mod yaml;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use metcd_server::config::{self, Loaded};
-use metcd_server::datadir::relocate;
+use metcd_setup::config::{self, Loaded};
+use metcd_setup::datadir::relocate;
 
 use super::{CliError, print, serve};
 use input::{Input, Request};

@@ -37,7 +37,7 @@ impl Network {
     /// Whether two peer URLs have a common address. Returns `None` if a name does not resolve. `waits` retries such a name.
     #[expect(clippy::disallowed_methods, reason = "the runtime has not started yet")]
     pub(crate) fn is_same_address(&self, a: &str, b: &str, waits: bool) -> Option<bool> {
-        let parse = |url| Url::parse(&metcd_server::config::parse_etcd_peer_url(url).ok()?).ok();
+        let parse = |url| Url::parse(&metcd_setup::config::parse_etcd_peer_url(url).ok()?).ok();
         let Some((a, b)) = parse(a).zip(parse(b)).filter(|(a, b)| a.port() == b.port()) else {
             return Some(false);
         };

@@ -4,9 +4,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Parser;
-use metcd_server::config::own_directory;
-use metcd_server::datadir::{DataDir, etcd, relocate};
 use metcd_server::recovery::{self, RevertOptions};
+use metcd_setup::config::own_directory;
+use metcd_setup::datadir::{DataDir, etcd, relocate};
 
 use crate::cli::backup::offline::config_of;
 use crate::cli::io::output::warn;
@@ -51,7 +51,7 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
             return Err(CliError::Usage(format!("{cause}: see `metcd etcd revert --help`")));
         }
     };
-    let path = metcd_server::config::find_home(&args.data_dir).map_err(CliError::Usage)?;
+    let path = metcd_setup::config::find_home(&args.data_dir).map_err(CliError::Usage)?;
     let options = RevertOptions {
         wal_dir: args.wal_dir,
         has_peer_tls: args.peer_scheme.map(|scheme| scheme == "https"),

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use metcd_server::config::{AsEtcd, Config, PeersWithoutCa, TlsVersion, TokenLifetime};
+use metcd_setup::config::{AsEtcd, Config, PeersWithoutCa, TlsVersion, TokenLifetime};
 
 use super::flags::Effect;
 use super::network::Network;
@@ -310,8 +310,8 @@ fn data_directory_takes_precedence_over_missing_or_changed_initial_flags() {
     );
     let initial = "--initial-advertise-peer-urls=http://b:7 --initial-cluster=a=http://a:7,b=http://b:7 --initial-cluster-token=one";
     let first = config(&format!("{common} {initial}"));
-    let cluster_id = metcd_server::datadir::initial_cluster_id(&first.cluster.name, &first.cluster.members);
-    metcd_server::datadir::DataDir::open(&first)
+    let cluster_id = metcd_setup::datadir::initial_cluster_id(&first.cluster.name, &first.cluster.members);
+    metcd_setup::datadir::DataDir::open(&first)
         .unwrap()
         .set_cluster(cluster_id, 2)
         .unwrap();
@@ -321,7 +321,7 @@ fn data_directory_takes_precedence_over_missing_or_changed_initial_flags() {
         client_url: first.advertise.client_url.clone(),
         peer_url: Some(first.advertise.peer_url.clone()),
     };
-    metcd_server::datadir::advertised::write(&first.node.data_dir, &advertised).unwrap();
+    metcd_setup::datadir::advertised::write(&first.node.data_dir, &advertised).unwrap();
 
     assert_eq!(config(&format!("{common} {initial}")), first);
     for (flags, peers) in [
@@ -334,7 +334,7 @@ fn data_directory_takes_precedence_over_missing_or_changed_initial_flags() {
             (&later.advertise, &later.cluster.name, later.cluster.join_peers.len()),
             (&first.advertise, &first.cluster.name, peers)
         );
-        metcd_server::datadir::DataDir::open(&later).unwrap();
+        metcd_setup::datadir::DataDir::open(&later).unwrap();
     }
 }
 

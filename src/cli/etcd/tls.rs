@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use metcd_server::config::{Config, GeneratedCertificate, PeersWithoutCa};
+use metcd_setup::config::{Config, GeneratedCertificate, PeersWithoutCa};
 use metcd_storage::disk::{self, NewFile};
 
 use super::translate::{Translation, data_dir, path};
@@ -63,7 +63,7 @@ impl Translation<'_> {
     fn client_protocols(&mut self) -> Result<(), String> {
         const TLS13_PREFIXES: [&str; 2] = ["TLS_AES_", "TLS_CHACHA20_"];
         let listed = self.input.list("cipher-suites");
-        let mut suites = metcd_server::tls::cipher_suites();
+        let mut suites = metcd_setup::tls::cipher_suites();
         // Go also has the ChaCha20 suites without the suffix.
         suites.retain(|suite| {
             listed
@@ -71,7 +71,7 @@ impl Translation<'_> {
                 .any(|name| name == suite || suite.strip_suffix("_SHA256") == Some(name))
         });
         if suites.is_empty() && !listed.is_empty() {
-            let supported = metcd_server::tls::cipher_suites().join(", ");
+            let supported = metcd_setup::tls::cipher_suites().join(", ");
             let problem = format!("contains no supported cipher suite for TLS 1.2: choose from {supported}");
             if self.as_etcd.clients_need_tls12 {
                 return Err(format!("{} {problem}", self.origin("cipher-suites")));
@@ -85,7 +85,7 @@ impl Translation<'_> {
             self.set("cipher-suites", "tls.client.min_version", "tls1.3");
         } else if let Some(version) = self.input.text("tls-min-version").map(str::to_lowercase) {
             // `tls_versions` reports other values.
-            if metcd_server::config::TlsVersion::NAMES.contains(&version.as_str()) {
+            if metcd_setup::config::TlsVersion::NAMES.contains(&version.as_str()) {
                 self.set("tls-min-version", "tls.client.min_version", version);
             }
         }
@@ -212,7 +212,7 @@ pub(super) fn generate(config: &Config) -> Result<(), String> {
     let missing = config.as_etcd.iter().flat_map(|etcd| &etcd.generated).filter(|one| !one.exists());
     for GeneratedCertificate { cert, key, names, days } in missing {
         let create = || {
-            let issued = metcd_server::tls::self_signed(names, *days).map_err(io::Error::other)?;
+            let issued = metcd_setup::tls::self_signed(names, *days).map_err(io::Error::other)?;
             disk::create_dir_durably(disk::parent_of(cert))?;
             // After a crash between the two files, the next start must not find an old certificate with a new key.
             std::fs::remove_file(cert).or_else(|error| if cert.exists() { Err(error) } else { Ok(()) })?;

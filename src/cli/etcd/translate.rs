@@ -1,4 +1,4 @@
-//! Converts etcd's flags to metcd's settings. The defaults are etcd's. [`metcd_server::config`] validates the result.
+//! Converts etcd's flags to metcd's settings. The defaults are etcd's. [`metcd_setup::config`] validates the result.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use metcd_client::member_url::{Flaw, MemberUrl, without_password};
 use metcd_client::socket_url::SocketUrl;
-use metcd_server::config::{self, AsEtcd, Flag, FlagValue, InitialMember, ListenUrl, TokenLifetime, parse_etcd_peer_url as parse_peer_url};
-use metcd_server::datadir::etcd::DEFAULT_QUOTA_BYTES;
-use metcd_server::datadir::initial_cluster_id;
+use metcd_setup::config::{self, AsEtcd, Flag, FlagValue, InitialMember, ListenUrl, TokenLifetime, parse_etcd_peer_url as parse_peer_url};
+use metcd_setup::datadir::etcd::DEFAULT_QUOTA_BYTES;
+use metcd_setup::datadir::initial_cluster_id;
 
 use super::directory::Directory;
 use super::flags::{DEFAULT_PEER_URL, Effect};

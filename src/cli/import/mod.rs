@@ -32,8 +32,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use encoding_rs::{Encoding, UTF_8};
+use metcd_client::text::units::format_duration;
 use metcd_client::text::{Fault, InvalidText, TextReader};
-use metcd_server::config::units::format_duration;
 use serde_json::{Map, Value, json};
 
 use self::check::Check;

@@ -20,7 +20,7 @@ use unit_prefix::NumberPrefix;
 use crate::cli::CliError;
 use metcd_client::text::escape::visible_json;
 pub(in crate::cli) use metcd_client::text::escape::{push_visible, visible};
-pub(in crate::cli) use metcd_server::config::quoting::{argument, is_unseen};
+pub(in crate::cli) use metcd_client::text::quoting::{argument, is_unseen};
 
 /// `--output`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

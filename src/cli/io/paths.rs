@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
-use metcd_server::config::find_home;
+use metcd_setup::config::find_home;
 
 use crate::cli::CliError;
 

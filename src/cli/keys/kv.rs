@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use metcd_client::text::units::format_duration;
 use metcd_client::{Condition, KeyValue, ListOptions, PutOptions, Range, Waited};
-use metcd_server::config::MAX_VALUE_BYTES;
-use metcd_server::config::units::format_duration;
+use metcd_setup::config::MAX_VALUE_BYTES;
 use rustix::fs::FileType;
 
 use super::list::{list, print_all};
@@ -153,7 +153,7 @@ impl PutArgs {
         let redirect = if file == b"-" {
             String::new()
         } else {
-            let path = metcd_server::config::expand_home(Path::new(OsStr::from_bytes(file)))
+            let path = metcd_setup::config::expand_home(Path::new(OsStr::from_bytes(file)))
                 .ok()
                 .filter(|path| path.exists() && !path.is_dir())?;
             format!(" < {}", output::argument(bytes(&path)))

@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::Args;
 use metcd_client::Range;
 use metcd_client::text::decode;
-use metcd_server::config::MAX_REQUEST_BYTES;
+use metcd_setup::config::MAX_REQUEST_BYTES;
 use serde_json::Value;
 
 use super::{consent, undo};

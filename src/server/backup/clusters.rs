@@ -9,11 +9,12 @@
 //! - `URL/CLUSTER_ID` selects a cluster for a command, also the cluster at the top level. It selects none of several histories. The
 //!   first of them is `URL/CLUSTER_ID-1`.
 
+use metcd_setup::config::BackupUrl;
+
 use super::catalog::Catalog;
 use super::destination::Destination;
 use super::names::{self, ChangesName, ClusterDirectory, Point};
 use super::{BackupError, history, owner};
-use crate::config::BackupUrl;
 
 /// Returns whether a cluster must write to its directory instead of the top level.
 pub(super) fn needs_directory(top: &Destination, cluster_id: u64) -> Result<bool, BackupError> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use metcd_setup::config::{Bucket, Provider};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -13,7 +14,6 @@ use tokio_rustls::rustls::crypto::CryptoProvider;
 use super::environment::{Variables, check, settings};
 use super::listing::Connector;
 use super::request::describe;
-use crate::config::{Bucket, Provider};
 
 const NO_CERTIFICATES: &str =
     "this system has no CA certificates: install the package ca-certificates, or set SSL_CERT_FILE to the CA of the store";
@@ -35,7 +35,7 @@ pub(super) fn single_deleter(bucket: &Bucket, variables: &Variables) -> Result<O
 fn client(bucket: &Bucket, variables: &Variables, deletes_singly: bool) -> Result<Arc<dyn ObjectStore>, String> {
     // Without verification, object_store creates the HTTP client with the default provider of the process. A second
     // installation fails without an effect.
-    let _ = CryptoProvider::clone(&crate::tls::provider()).install_default();
+    let _ = CryptoProvider::clone(&metcd_setup::tls::provider()).install_default();
     let in_url = [
         ("bucket name", "bucket", Some(&bucket.name)),
         ("region", "aws_region", bucket.region.as_ref()),

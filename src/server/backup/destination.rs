@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use metcd_setup::config::{BackupLocation, BackupUrl};
 use object_store::path::Path as ObjectPath;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
@@ -23,7 +24,6 @@ use super::records::decode;
 use super::request::{Cause, Failure, block_on, is_object_lock, within};
 use super::throttle::{Lane, Throttle};
 use super::{BackupError, connect, directory, names};
-use crate::config::{BackupLocation, BackupUrl};
 
 /// Time limit of a small request with its retries, and of the wait for the next chunk of a response.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);

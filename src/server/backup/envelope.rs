@@ -12,11 +12,11 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use metcd_setup::tls::PeerSecret;
 use rand::RngExt as _;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
 use super::BackupError;
-use crate::tls::PeerSecret;
 
 const MAGIC: &[u8; 8] = b"metcdbk1";
 const HEADER_BYTES: usize = 8 + 1 + 8 + 32;

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use metcd_client::Trust;
+use metcd_setup::tls::{Anchors, TrustError, no_server_config};
 use object_store::client::{HttpClient, HttpConnector as _, ReqwestConnector};
 use object_store::{ClientConfigKey as Key, ClientOptions};
 use rand::seq::SliceRandom as _;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{ClientBuilder, NoProxy, Proxy};
 use tokio_rustls::rustls::ClientConfig;
-
-use crate::tls::{Anchors, TrustError, no_server_config};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 type SetDuration = fn(ClientBuilder, Duration) -> ClientBuilder;

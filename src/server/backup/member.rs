@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use metcd_core::state::SnapshotView;
+use metcd_setup::config::BackupConfig;
 use metcd_storage::disk;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -19,7 +20,6 @@ use super::owner::{self, Claimant, Owner};
 use super::request::block_on;
 use super::throttle::Lane;
 use super::{BackupError, history, retention};
-use crate::config::BackupConfig;
 use crate::raft_loop::{BackupShared, BackupStatus, CheckState, Event, NodeShared};
 
 /// Interval at which a waiting thread checks its condition.

@@ -47,7 +47,7 @@ pub struct Rebuilt {
 /// # Errors
 /// The directory cannot be created.
 pub fn scratch_directory(data_dir: &Path) -> io::Result<PathBuf> {
-    let scratch = data_dir.join(crate::datadir::names::BACKUP_SCRATCH);
+    let scratch = data_dir.join(metcd_setup::datadir::names::BACKUP_SCRATCH);
     if scratch.exists() {
         std::fs::remove_dir_all(&scratch)?;
     }

@@ -3,10 +3,10 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use metcd_setup::tls::{TrustError, verdict_of};
 use tokio::runtime::Runtime;
 
 use super::BackupError;
-use crate::tls::{TrustError, verdict_of};
 
 /// Maximum length of an error message of the store, which can contain a whole response body.
 const MAX_ERROR_CHARS: usize = 500;

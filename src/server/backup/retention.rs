@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use metcd_setup::config::BackupConfig;
+
 use super::BackupError;
 use super::catalog::Catalog;
 use super::destination::Destination;
 use super::names::{self, ChangesName, CheckName, FullName};
-use crate::config::BackupConfig;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;

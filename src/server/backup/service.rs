@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use metcd_setup::config::Config;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -15,7 +16,6 @@ use super::member::{Backoff, BackupContext, Cursor, Progress, Role, sleep, sleep
 use super::rebuild::scratch_directory;
 use super::standby::Standby;
 use super::{BackupError, scheduler, uploader};
-use crate::config::Config;
 use crate::raft_loop::{BackupShared, CheckState, NodeShared};
 
 /// Time for the last upload of a graceful shutdown while a peer continues the backup.

@@ -131,7 +131,7 @@ async fn secure(socket: TcpStream, protocol: Protocol, remote: SocketAddr, tls: 
 
 /// rustls would print the explanation of a verifier in its debug format.
 fn describe(error: &std::io::Error) -> String {
-    match crate::tls::Unsupported::of_handshake(error) {
+    match metcd_setup::tls::Unsupported::of_handshake(error) {
         Some(cause) => format!("invalid peer certificate: {cause}"),
         None => error.to_string(),
     }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use axum::http::HeaderValue;
 use metcd_core::state::auth::Credentials;
+use metcd_setup::tls::ClientCertificate;
 use parking_lot::Mutex;
 
 use super::activity::Activity;
 use super::{LocalListener, Slot};
-use crate::tls::ClientCertificate;
 
 tokio::task_local! {
     /// The client address and the connection of the running handler.

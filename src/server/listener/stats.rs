@@ -2,8 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
+use metcd_setup::tls::{Counted, Gauge, Security, time::seconds_until};
+
 use super::hold::Http2Hold;
-use crate::tls::{Counted, Gauge, Security, time::seconds_until};
 
 /// Counters of one listener.
 #[derive(Debug, Default)]

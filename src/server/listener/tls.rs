@@ -15,6 +15,7 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
+use metcd_setup::tls::{ClientCertificate, time::seconds_until};
 use parking_lot::{Mutex, RwLock};
 use tokio::{
     io::Interest,
@@ -31,7 +32,6 @@ use tokio_util::either::Either;
 
 use super::limits::background_turns;
 use super::turns::Turns;
-use crate::tls::{ClientCertificate, time::seconds_until};
 
 /// A plaintext or TLS connection.
 pub(super) type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use metcd_setup::datadir::origin::{EtcdPast, Founding};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-
-use crate::datadir::origin::{EtcdPast, Founding};
 
 /// Whether the check allows a member to serve keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -32,7 +31,7 @@ pub(crate) struct CheckReport {
     pub recovered_from: Option<u64>,
     /// The log has never contained an entry.
     pub is_unused: bool,
-    /// See [`Origin::founding`](crate::datadir::origin::Origin::founding).
+    /// See [`Origin::founding`](metcd_setup::datadir::origin::Origin::founding).
     pub founding: Option<Founding>,
     /// The ID of this member. Missing before 0.5.0.
     pub member: u64,

@@ -500,7 +500,7 @@ impl RaftLoop {
             Job::NoteAdvertised(reported) => {
                 let data_dir = self.options.data_dir.clone();
                 self.side.spawn_blocking(move || {
-                    if let Err(error) = crate::datadir::advertised::write(&data_dir, &reported) {
+                    if let Err(error) = metcd_setup::datadir::advertised::write(&data_dir, &reported) {
                         tracing::warn!(
                             %error,
                             "cannot record the advertised name and URLs, the next start may advertise them again or miss a change"

@@ -14,6 +14,7 @@ use metcd_core::replica::{Fatal, Verdict, boot};
 use metcd_core::resources::Verdicts;
 use metcd_core::state::StateReader;
 use metcd_core::state::command::{Body, Command};
+use metcd_setup::config::advice::{AdvisedId, JOIN_EMPTY_WITH_NEW_ID, MEMBER_REMOVE};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
@@ -29,7 +30,6 @@ use super::quotas::PrefixQuotas;
 use super::reach::Unreached;
 use super::stages::ProposalResult;
 use super::{BackupShared, Event, Histogram, ReadGate, TimeoutCause, Unavailable, WalMetrics};
-use crate::config::advice::{AdvisedId, JOIN_EMPTY_WITH_NEW_ID, MEMBER_REMOVE};
 
 /// Timeout in ticks for a proposal without a waiting caller.
 const UNATTENDED_TICKS: u64 = 200;

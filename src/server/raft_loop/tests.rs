@@ -15,6 +15,7 @@ use metcd_core::sender::TransportLimits;
 use metcd_core::state::State;
 use metcd_core::state::command::{Body, LeaseGrant, LeaseRevoke, MemberRecord, Put};
 use metcd_core::wal::{LogStart, Recovered, Wal, WalBatch, WalError, WalStats};
+use metcd_setup::tls::Security;
 use metcd_storage::snapshot::{self, files as snapshot_files};
 use metcd_storage::wal::memory::{self, Disk, FaultAt, MemoryWal};
 use parking_lot::Mutex;
@@ -27,7 +28,6 @@ use tokio::time::Instant;
 use super::renewals::{MAX_OVERLAPPING, Renewal, Renewals};
 use super::{Event, NodeShared, Options, Phase, ProposeError, SharedParts, Stages, Threads, TimeoutCause, Unavailable, start};
 use crate::api::node::Node;
-use crate::tls::Security;
 use crate::transport::{Identity, PeerEvents, SenderIdentity, Transport};
 
 const SNAPSHOT_ENTRIES: u64 = 5;

@@ -4,14 +4,14 @@ use std::path::Path;
 
 use metcd_client::member_url::MemberUrl;
 use metcd_core::state::command::{MemberRecord, MemberRole};
+use metcd_setup::config::{Config, given_directory, parse_etcd_peer_url};
+use metcd_setup::datadir::etcd::{self, Reverted};
+use metcd_setup::datadir::{DataDir, origin};
 use metcd_storage::disk::create_dir_durably;
 use metcd_storage::snapshot::etcd::{Directory, EtcdFile, EtcdFileError, EtcdMember, Import, log_directory};
 use metcd_storage::snapshot::{self, files};
 
 use super::RecoveryError;
-use crate::config::{Config, given_directory, parse_etcd_peer_url};
-use crate::datadir::etcd::{self, Reverted};
-use crate::datadir::{DataDir, origin};
 
 /// The term of the entries that `etcdutl snapshot restore` and the first start of etcd write. A leader has a higher term.
 const FIRST_TERM: u64 = 1;

@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use metcd_core::state::command::MemberRecord;
+use metcd_setup::config::{Config, InitialMember};
+use metcd_setup::datadir::origin::{self, EtcdPast, Origin};
+use metcd_setup::datadir::{DataDir, copies, etcd};
 use metcd_storage::snapshot::etcd::KeyRecords;
 
 use super::RecoveryError;
 use super::new_cluster::{initial_members, new_directory, random_cluster_id, write_member};
 use super::offline::latest_state;
-use crate::config::{Config, InitialMember};
-use crate::datadir::origin::{self, EtcdPast, Origin};
-use crate::datadir::{DataDir, copies, etcd};
 
 /// Removes all other members, unless `check` rejects the member list. Returns the path of the previous content, or `None` if there is no
 /// other member or no state.

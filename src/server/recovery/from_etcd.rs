@@ -7,12 +7,12 @@
 
 use std::path::Path;
 
+use metcd_setup::config::Config;
+use metcd_setup::datadir::origin;
 use metcd_storage::snapshot::etcd::{EtcdFile, Import};
 
 use super::new_cluster::{initial_members, new_cluster_id, new_directory, require_members, write_member};
 use super::{RecoveryError, Restored};
-use crate::config::Config;
-use crate::datadir::origin;
 
 /// Restores `source` into `config.node.data_dir` as one member of a new cluster. `source` is a snapshot of etcd 3.4 to 3.7, a
 /// `member/snap/db`, or a data directory of a stopped etcd. It is not modified. All members must use the same content and `cluster.members`.

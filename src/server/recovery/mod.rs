@@ -38,11 +38,10 @@ pub use survivor::force_new_cluster;
 use metcd_core::kv_store::StoreError;
 use metcd_core::state::StateError;
 use metcd_core::wal::WalError;
+use metcd_setup::datadir::{DataDirError, WAY_OUT};
 use metcd_storage::replay::ReplayError;
 use metcd_storage::snapshot::SnapshotError;
 use metcd_storage::snapshot::etcd::EtcdFileError;
-
-use crate::datadir::{DataDirError, WAY_OUT};
 
 /// The reason why stored data cannot be used. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]

@@ -24,15 +24,15 @@ use metcd_core::kv_store::{KvStore as _, MemoryStore, Table, WriteBatch};
 use metcd_core::state::command::{FEATURE_LEVEL, MemberRecord};
 use metcd_core::state::reader::ReadError;
 use metcd_core::state::{LiveVersions, Record, State, level};
+use metcd_setup::config::Config;
+use metcd_setup::config::advice::{IN_MEMBER_LIST, JOIN, MEMBER_FLAG, SPECIFY_ID};
+use metcd_setup::datadir::DataDir;
+use metcd_setup::datadir::origin::{self, EtcdPast, Founding};
+use metcd_setup::datadir::unbound::{self, RestoredState, Unbound};
 use metcd_storage::disk::create_dir_durably;
 use metcd_storage::snapshot::{self, RecordSource, SnapshotError, SnapshotReader, files};
 
 use super::RecoveryError;
-use crate::config::Config;
-use crate::config::advice::{IN_MEMBER_LIST, JOIN, MEMBER_FLAG, SPECIFY_ID};
-use crate::datadir::DataDir;
-use crate::datadir::origin::{self, EtcdPast, Founding};
-use crate::datadir::unbound::{self, RestoredState, Unbound};
 
 /// Exceeds the number of revisions that a cluster can plausibly create after a backup.
 pub(crate) const REVISION_JUMP: u64 = 1_000_000_000;
@@ -424,7 +424,7 @@ mod tests {
 
     #[test]
     fn fingerprint_is_the_cluster_id_that_older_releases_derive() {
-        let member = |id: u64| crate::config::InitialMember {
+        let member = |id: u64| metcd_setup::config::InitialMember {
             id,
             peer_url: format!("http://10.0.0.{id}:3380"),
         };

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use metcd_core::kv_store::KvStore;
 use metcd_core::state::State;
+use metcd_setup::config::Config;
+use metcd_setup::datadir::DataDir;
 use metcd_storage::progress::Progress;
 use metcd_storage::replay::replay;
 use metcd_storage::snapshot::CHUNK_BYTES;
 use metcd_storage::store::{Scratch, StoreBackend};
 
 use super::{RecoveryError, start};
-use crate::config::Config;
-use crate::datadir::DataDir;
 
 /// Size of one read from the log.
 const READ_BYTES: u64 = 4 << 20;

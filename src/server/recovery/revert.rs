@@ -10,6 +10,9 @@ use std::{fs, io};
 
 use metcd_core::state::State;
 use metcd_core::state::command::{Body, Command, EntryPayload};
+use metcd_setup::config::Config;
+use metcd_setup::datadir::etcd::{self, Marker, Reverted};
+use metcd_setup::datadir::{DataDir, names};
 use metcd_storage::disk;
 use metcd_storage::snapshot::etcd::{self as etcd_snapshot, Bootstrap, EtcdMember, Export, Position};
 use prost::Message as _;
@@ -17,9 +20,6 @@ use raft::eraftpb::{Entry, EntryType};
 
 use super::conversion::{is_unchanged, open_files};
 use super::{RecoveryError, offline, start};
-use crate::config::Config;
-use crate::datadir::etcd::{self, Marker, Reverted};
-use crate::datadir::{DataDir, names};
 
 /// The settings of etcd that the directory does not determine.
 #[derive(Debug, Clone, Default)]

@@ -15,6 +15,8 @@ use metcd_core::kv_store::KvStore;
 use metcd_core::state::auth::AccountChange;
 use metcd_core::state::{State, StateError, run_length};
 use metcd_core::wal::{Recovered, Wal};
+use metcd_setup::config::Config;
+use metcd_setup::datadir::{DataDir, WAY_OUT};
 use metcd_storage::disk::{self, create_dir_durably};
 use metcd_storage::replay::{log, replay_within};
 use metcd_storage::snapshot::{self, Check, SnapshotError, files};
@@ -23,8 +25,6 @@ use metcd_storage::wal;
 use raft::eraftpb::Entry;
 
 use super::{RecoveryError, suspect};
-use crate::config::Config;
-use crate::datadir::{DataDir, WAY_OUT};
 
 /// Maximum size of the unapplied entries in memory after startup.
 const HELD_BYTES: u64 = 16 << 20;

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 
 use metcd_core::state::State;
 use metcd_core::wal::Wal;
+use metcd_setup::config::Config;
+use metcd_setup::datadir::DataDir;
 use metcd_storage::progress::Progress;
 use metcd_storage::replay::{log, replay};
 use metcd_storage::snapshot::{self, Check, files};
@@ -18,8 +20,6 @@ use metcd_storage::store::{self, StoreBackend};
 use metcd_storage::{disk, wal};
 
 use super::{RecoveryError, start, suspect};
-use crate::config::Config;
-use crate::datadir::DataDir;
 
 /// The snapshot of a store on disk. Each start removes a file with such a name.
 const COPY_NAME: &str = "store-change.tmp";

@@ -1,11 +1,12 @@
 //! Disaster recovery: writes the first state of a new cluster from the data of a surviving member.
 
+use metcd_setup::config::Config;
+use metcd_setup::datadir::origin::Origin;
+use metcd_setup::datadir::{DataDir, origin};
+
 use super::RecoveryError;
 use super::new_cluster::{Restored, begin, new_directory, random_cluster_id, wrong_hash};
 use super::offline::latest_state;
-use crate::config::Config;
-use crate::datadir::origin::Origin;
-use crate::datadir::{DataDir, origin};
 
 /// Makes the member in `config.node.data_dir` the only member of a new cluster after permanent quorum loss. Writes that did not reach this
 /// member are lost. The old content is kept in a subdirectory. `peer_url` defaults to the previous peer URL.

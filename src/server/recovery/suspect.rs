@@ -2,13 +2,13 @@
 
 use metcd_core::state::State;
 use metcd_core::wal::Wal;
+use metcd_setup::datadir::DataDir;
 use metcd_storage::progress::Progress;
 use metcd_storage::replay::log;
 use metcd_storage::snapshot::{self, Check, SnapshotError, files};
 use metcd_storage::store::{self, MemberStore};
 
 use super::RecoveryError;
-use crate::datadir::DataDir;
 
 /// Discards a closed sled store that has failed a read, if the snapshot and the log can replace it. Opening the log has verified its entries.
 pub(super) fn discard_corrupted_store(data_dir: &DataDir, wal: &dyn Wal, check: Check<'_>) -> Result<(), RecoveryError> {

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metcd_core::state::command::{Body, MemberRecord, MemberUpdate};
+use metcd_setup::config::Config;
+use metcd_setup::config::advice::{ADVERTISE_PEER, LISTEN_PEER};
 
-use crate::config::Config;
-use crate::config::advice::{ADVERTISE_PEER, LISTEN_PEER};
 use crate::raft_loop::NodeShared;
 use crate::transport::Transport;
 

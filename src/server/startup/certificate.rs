@@ -4,14 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metcd_setup::config::{Config, PlainHttp, TlsVersion};
+use metcd_setup::tls::time::seconds_until;
+use metcd_setup::tls::{CertFiles, Contents, Policy, Usable};
 use tokio::time::Instant;
 
 use super::ServerError;
 use super::reload::Schedule;
-use crate::config::{Config, PlainHttp, TlsVersion};
 use crate::listener::{Acceptor, ServeStats};
-use crate::tls::time::seconds_until;
-use crate::tls::{CertFiles, Contents, Policy, Usable};
 
 /// Interval between expiry warnings.
 pub(super) const DAY: Duration = Duration::from_secs(86_400);
@@ -56,7 +56,7 @@ pub(super) fn acceptor(config: &Config, stats: &Arc<ServeStats>) -> Result<Optio
     let acceptor = Acceptor::new(usable.config.clone(), config.tls_client.plain == PlainHttp::Accept);
     let acceptor = Arc::new(acceptor.authenticating_users(config.tls_client.cert_auth));
     let expires = install(usable, &acceptor, stats);
-    tokio::spawn(keep_current(files, (Some(contents), expires), acceptor.clone(), stats.clone()));
+    super::spawn(keep_current(files, (Some(contents), expires), acceptor.clone(), stats.clone()));
     Ok(Some(acceptor))
 }
 

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use metcd_client::socket_url::SocketUrl;
+use metcd_setup::config::advice::{LISTEN_CLIENT, LISTEN_EXTRA_CLIENTS, LISTEN_METRICS};
+use metcd_setup::config::{Config, ListenUrl};
+use metcd_setup::datadir::address::{LocalAddress, RecordedAddress};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Descriptors, ServerError, bind, certificate, serve_limits, spawn_while_running};
+use super::{Descriptors, ServerError, bind, certificate, serve_limits, spawn, spawn_while_running};
 use crate::api::router;
-use crate::config::advice::{LISTEN_CLIENT, LISTEN_EXTRA_CLIENTS, LISTEN_METRICS};
-use crate::config::{Config, ListenUrl};
-use crate::datadir::address::{LocalAddress, RecordedAddress};
 use crate::listener::{self, Listener, Listening, ServeLimits, ServeStats, SocketFile};
 use crate::raft_loop::{NodeShared, Phase, Unavailable};
 
@@ -160,7 +160,7 @@ impl Clients {
 
     /// The returned task ends when the last connection closes during shutdown.
     pub(crate) fn started(self, shared: Arc<NodeShared>) -> JoinHandle<()> {
-        tokio::spawn(expose_addresses(self.stats.clone(), shared.clone()));
+        spawn(expose_addresses(self.stats.clone(), shared.clone()));
         if self.stats.http2_hold.is_active() {
             spawn_while_running(&shared, end_hold(self.stats.clone(), shared.clone()));
         }

@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use metcd_setup::config::parse_etcd_peer_url;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::probe::Contact;
-use crate::config::parse_etcd_peer_url;
 use crate::transport::SenderIdentity;
 
 /// A running cluster retries a member every 500 ms, and a member without a leader at each election timeout.

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metcd_setup::datadir::etcd;
+use metcd_setup::datadir::origin::Source;
 use tokio::time::{Instant, sleep};
 
 use super::cluster_check::Signals;
-use crate::datadir::etcd;
-use crate::datadir::origin::Source;
 use crate::raft_loop::NodeShared;
 
 const INTERVAL: Duration = Duration::from_millis(50);

@@ -3,11 +3,11 @@
 //! A member exits if the log cannot open a file, so connections have lower limits: clients the lowest, then peers. The kernel assigns the
 //! lowest free number, so the descriptor of a new connection indicates how many files the process has open.
 
+use metcd_setup::config::Config;
 use metcd_storage::store::StoreBackend;
 use metcd_storage::wal::WalEngine;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::config::Config;
 use crate::listener::OpenFiles;
 
 /// Descriptors for journals, snapshots, log files and the runtime.

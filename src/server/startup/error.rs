@@ -1,8 +1,8 @@
 //! The reasons why a member does not start, or stops.
 
 use metcd_core::consensus;
+use metcd_setup::datadir::DataDirError;
 
-use crate::datadir::DataDirError;
 use crate::recovery::RecoveryError;
 
 /// The reason why a member failed to start or stopped. Each message includes the remedy.

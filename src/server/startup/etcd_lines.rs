@@ -5,10 +5,10 @@
 //! cannot serve in that cluster.
 
 use metcd_core::replica::Verdict;
+use metcd_setup::config::{Config, given_directory};
+use metcd_setup::datadir::DataDirError;
 
 use crate::api::{Api, Caller};
-use crate::config::{Config, given_directory};
-use crate::datadir::DataDirError;
 
 /// Logs the main settings under the names of etcd's flags.
 pub(super) fn settings(config: &Config) {

@@ -4,14 +4,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::certificate::DAY;
-use super::reload::Schedule;
-use super::{ServerError, backup_destination, certificate, first_admin, join, peer_tls};
-use crate::config::{Config, PeersWithoutCa};
-use crate::tls::{
+use metcd_setup::config::{Config, PeersWithoutCa};
+use metcd_setup::tls::{
     Description, Usage, ambiguous_in_ca_file, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, rejection_of_chain,
     revoked_in_ca_file, unchecked_issuers, unsupported_in_ca_file, without_usage_in_ca_file,
 };
+
+use super::certificate::DAY;
+use super::reload::Schedule;
+use super::{ServerError, backup_destination, certificate, first_admin, join, peer_tls};
 
 /// Returns an error for each unusable file.
 pub fn problems(config: &Config) -> Vec<ServerError> {

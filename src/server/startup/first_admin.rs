@@ -16,12 +16,12 @@ use metcd_core::state::auth::{hash_of, hash_of_first_token, local_token_text, ne
 use metcd_core::state::command::Body;
 use metcd_core::state::level;
 use metcd_core::state::outcome::CommandError;
+use metcd_setup::config::AuthConfig;
+use metcd_setup::datadir::{ADMIN_TOKEN, origin};
 use metcd_storage::disk::{NewFile, temporary_name};
 use tokio::time::{Instant, sleep};
 
 use crate::api::node::Node;
-use crate::config::AuthConfig;
-use crate::datadir::{ADMIN_TOKEN, origin};
 use crate::raft_loop::Stages;
 
 const RETRY: Duration = Duration::from_millis(100);

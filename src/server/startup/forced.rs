@@ -3,12 +3,12 @@
 
 use futures_util::future::join_all;
 use metcd_core::state::command::MemberRecord;
+use metcd_setup::config::Config;
+use metcd_setup::datadir::DataDir;
 use tokio::runtime::Handle;
 
 use super::first_start::join::probing_transport;
 use super::{ServerError, peer_tls, probe};
-use crate::config::Config;
-use crate::datadir::DataDir;
 use crate::recovery::{self, RecoveryError};
 
 /// Makes a bound directory the only member of a new cluster, which its first start then creates.

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use metcd_core::resources::Shortage;
 use metcd_core::resources::disk::{TOO_SMALL, WITNESS_BYTES, bytes_for_snapshots, next_check, shortage};
+use metcd_setup::config::Config;
+use metcd_setup::config::advice::ETCDS_COMPACTION;
+use metcd_setup::datadir::{copies, reserve};
 use metcd_storage::disk::{self, Space};
 use tokio::task::JoinHandle;
 
 use super::ServerError;
-use crate::config::Config;
-use crate::config::advice::ETCDS_COMPACTION;
-use crate::datadir::{copies, reserve};
 use crate::raft_loop::NodeShared;
 
 /// The interval of the checks that list directories or log a failure.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metcd_client::v1::usage::Usage;
+use metcd_setup::config::advice::ETCDS_COMPACTION;
 
 use crate::api::{usage_query, usage_response};
-use crate::config::advice::ETCDS_COMPACTION;
 use crate::raft_loop::NodeShared;
 
 const INTERVAL: Duration = Duration::from_secs(1);

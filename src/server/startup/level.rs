@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use metcd_core::state::command::FEATURE_LEVEL;
 use metcd_core::state::level;
+use metcd_setup::config::{ClusterConfig, Config};
+use metcd_setup::datadir::DataDir;
 
-use crate::config::{ClusterConfig, Config};
-use crate::datadir::DataDir;
 use crate::raft_loop::NodeShared;
 
 /// Until the level is persisted, an older release detects it only later in its startup.

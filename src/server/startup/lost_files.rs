@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metcd_core::replica::Fatal;
+use metcd_setup::datadir::{WAY_OUT, names};
 
-use crate::datadir::{WAY_OUT, names};
 use crate::raft_loop::{NodeShared, Phase};
 
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -42,6 +42,13 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, FusedFuture as _, LocalBoxFuture};
+use metcd_core::consensus::{Consensus, stall_limit};
+use metcd_core::replica::admission::Admissions;
+use metcd_core::replica::{Fatal, Replica, Verdict};
+use metcd_core::state::level::WITNESSES;
+use metcd_setup::config::{Config, Ui};
+use metcd_setup::datadir::{self, DataDir, origin};
+use metcd_setup::tls::Security;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{Sender, channel, unbounded_channel};
 
@@ -56,11 +63,6 @@ use stop::Running;
 pub use store_setting::{StoreSetting, keep_stored_backend};
 
 pub use self::error::ServerError;
-use metcd_core::consensus::{Consensus, stall_limit};
-use metcd_core::replica::admission::Admissions;
-use metcd_core::replica::{Fatal, Replica, Verdict};
-use metcd_core::state::level::WITNESSES;
-
 use self::error::no_transport;
 use self::first_admin::bootstrap_auth;
 use self::options::{
@@ -68,11 +70,8 @@ use self::options::{
 };
 use crate::api::node::Node;
 use crate::api::{Administration, Api, router};
-use crate::config::{Config, Ui};
-use crate::datadir::{self, DataDir, origin};
 use crate::raft_loop::{self, NodeShared, Phase, SharedParts};
 use crate::telemetry::LogHandle;
-use crate::tls::Security;
 use crate::transport::{Identity, PeerServer, Transport};
 use crate::{backup, recovery};
 
@@ -94,7 +93,7 @@ pub fn run(
 }
 
 async fn run_member(config: Config, store: StoreSetting, log: LogHandle, stop: BoxFuture<'static, ()>) -> Result<(), ServerError> {
-    tokio::spawn(orphans::collect());
+    spawn(orphans::collect());
     let drain = config.server.drain;
     // An invalid key file is reported before the member joins a cluster.
     backup_destination(&config)?;
@@ -104,7 +103,7 @@ async fn run_member(config: Config, store: StoreSetting, log: LogHandle, stop: B
         forced::force_new_cluster(&config, store).await?;
         data_of_etcd = recovery::find_data_of_etcd(&config)?;
     }
-    crate::datadir::nearby::reject_nested(&config)?;
+    datadir::nearby::reject_nested(&config)?;
     let mut data_dir = DataDir::open(&store.before_change(&config)).inspect_err(|error| etcd_lines::not_opened(&config, error))?;
     check_witness(&config, &data_dir)?;
     data_dir.finish_store_change()?;
@@ -114,7 +113,7 @@ async fn run_member(config: Config, store: StoreSetting, log: LogHandle, stop: B
     let _address = clients.record_address(&config);
     let (config, signals) = (Arc::new(config), Arc::new(cluster_check::Signals::default()));
     if config.tls_client.ca.is_some() || config.tls_peer.ca.is_some() {
-        tokio::spawn(files::watch_trust(config.clone()));
+        spawn(files::watch_trust(config.clone()));
     }
     let mut stop = pin!(stop.fuse());
     let changed = store.apply(&config, &mut data_dir, &mut || check_stop(stop.as_mut()));
@@ -264,7 +263,7 @@ async fn start(
     tracing::info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.node.data_dir.display(), %wal, %store, "starting");
 
     // The stored member ID overrides the default of the configuration.
-    let name = config.node.name.clone().unwrap_or_else(|| crate::config::default_name(id));
+    let name = config.node.name.clone().unwrap_or_else(|| metcd_setup::config::default_name(id));
     log.set_node(&name);
     memory::warn_of_large_quota(&config);
 
@@ -273,7 +272,7 @@ async fn start(
     let (found, member_store) = recovery::open_checked(&config, data_dir, None, &mut check_stop)?;
     member_store.begin_service();
     if found.state.applied().index == 0 {
-        crate::datadir::advertised::write_first(data_dir.path(), &advertised_info(&config, &name))?;
+        datadir::advertised::write_first(data_dir.path(), &advertised_info(&config, &name))?;
     }
     data_dir.note_log()?;
     let identity = Identity {
@@ -312,10 +311,10 @@ async fn start(
     let serve_peers = port.serve(peer_app, closing(shared.clone()))?;
     drop(port);
 
-    tokio::spawn(peers::ask_unknown_peers(shared.clone(), transport.clone(), unknown_peers_rx));
+    spawn(peers::ask_unknown_peers(shared.clone(), transport.clone(), unknown_peers_rx));
     // Without a member table, the addresses of the peers must come from elsewhere.
     if applied_index == 0 {
-        tokio::spawn(join::find_peers(
+        spawn(join::find_peers(
             config.clone(),
             cluster_id,
             peer_urls,
@@ -372,8 +371,8 @@ fn spawn_maintenance(config: &Arc<Config>, data_dir: &DataDir, shared: &Arc<Node
         shared,
         backup_peers::follow(config.backup.max_lag, shared.clone(), transport.clone()),
     );
-    tokio::spawn(lost_files::watch(data_dir.path(), shared.clone()));
-    tokio::spawn(free_space::watch(
+    spawn(lost_files::watch(data_dir.path(), shared.clone()));
+    spawn(free_space::watch(
         config.clone(),
         [data_dir.wal_dir(), data_dir.snapshot_dir()],
         shared.clone(),
@@ -400,7 +399,7 @@ fn serve_clients(config: Arc<Config>, api: Api, shared: &NodeShared, clients: &C
         Some(Arc::new(log)),
     ));
     // A client that waits for this report must not get the responses of a starting member.
-    tokio::spawn(readiness::report(config, api));
+    spawn(readiness::report(config, api));
 }
 
 /// Sets up the local administrator token and the initial root token.
@@ -414,10 +413,10 @@ fn administration(config: &Config, data_dir: &std::path::Path, first_token: Opti
         .ok();
     let is_restored = origin::is_restored_open(data_dir);
     if is_restored {
-        tokio::spawn(first_admin::finish_restore(node.clone(), data_dir.to_owned()));
+        spawn(first_admin::finish_restore(node.clone(), data_dir.to_owned()));
     }
     if first_token.is_some() {
-        tokio::spawn(first_admin::finish_bootstrap(node.clone()));
+        spawn(first_admin::finish_bootstrap(node.clone()));
     }
     let is_known = node.reader().is_auth_enabled() || (first_token.is_none() && config.cluster.join_token_file.is_none());
     let mut awaits_auth = None;
@@ -426,11 +425,11 @@ fn administration(config: &Config, data_dir: &std::path::Path, first_token: Opti
         let is_waiting = Arc::new(AtomicBool::new(true));
         awaits_auth = Some(is_waiting.clone());
         match first_token {
-            Some(hash) => drop(tokio::spawn(bootstrap_auth(node.clone(), hash, is_restored, is_waiting))),
+            Some(hash) => spawn(bootstrap_auth(node.clone(), hash, is_restored, is_waiting)),
             None => spawn_while_running(node.shared(), first_admin::learn_users(node.clone(), is_waiting)),
         }
     }
-    tokio::spawn(open_ports::warn_without_authentication(
+    spawn(open_ports::warn_without_authentication(
         config.open_client_listener(),
         node.shared().clone(),
         awaits_auth.clone(),
@@ -585,14 +584,20 @@ fn slog_bridge() -> slog::Logger {
     slog::Logger::root(Bridge, slog::o!())
 }
 
+/// Runs a background task. It is boxed, because tokio's code for tasks is compiled again for each type of future.
+fn spawn(task: impl Future<Output = ()> + Send + 'static) {
+    tokio::spawn(task.boxed());
+}
+
 /// Runs a background task until the shutdown begins.
 fn spawn_while_running(shared: &NodeShared, task: impl Future<Output = ()> + Send + 'static) {
-    let mut phases = shared.phases();
-    tokio::spawn(async move {
-        tokio::select! {
-            biased;
-            _ = phases.wait_for(|phase| *phase != Phase::Running) => {}
-            () = task => {}
-        }
-    });
+    spawn(until_shutdown(shared.phases(), task.boxed()));
+}
+
+async fn until_shutdown(mut phases: tokio::sync::watch::Receiver<Phase>, task: BoxFuture<'static, ()>) {
+    tokio::select! {
+        biased;
+        _ = phases.wait_for(|phase| *phase != Phase::Running) => {}
+        () = task => {}
+    }
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::config::advice::AUTH_ENABLE;
+use metcd_setup::config::advice::AUTH_ENABLE;
+
 use crate::raft_loop::NodeShared;
 
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -7,11 +7,11 @@ use std::time::Duration;
 use metcd_core::consensus;
 use metcd_core::replica::{self, AdvertisedInfo};
 use metcd_core::sender::TransportLimits;
+use metcd_setup::config::Config;
+use metcd_setup::datadir::DataDir;
 
 use super::{ServerError, level};
 use crate::backup;
-use crate::config::Config;
-use crate::datadir::DataDir;
 use crate::listener::ServeLimits;
 use crate::transport::Identity;
 
@@ -114,6 +114,6 @@ pub(super) fn replica_options(
             .map_or(0, |etcd| etcd.compaction_interval.as_millis() as u64),
         retain_idempotency_ms: config.idempotency.retain.as_millis() as u64,
         own: advertised_info(config, name),
-        advertised: crate::datadir::advertised::read(data_dir.path()),
+        advertised: metcd_setup::datadir::advertised::read(data_dir.path()),
     }
 }

@@ -3,14 +3,14 @@
 use std::io;
 use std::sync::Arc;
 
+use metcd_setup::config::Config;
+use metcd_setup::config::advice::LISTEN_PEER;
+use metcd_setup::tls::Security;
 use tokio::net::TcpListener;
 
 use super::descriptors::MIN_PEER_CONNECTIONS;
 use super::{Descriptors, ServerError, bind, peer_tls, serve_limits};
-use crate::config::Config;
-use crate::config::advice::LISTEN_PEER;
 use crate::listener::{self, Acceptor, ServeLimits, ServeStats};
-use crate::tls::Security;
 
 pub(crate) struct PeerPort {
     sockets: Vec<std::net::TcpListener>,

@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metcd_setup::config::{Config, PeerCredential, PeersWithoutCa, PlainHttp};
+use metcd_setup::tls::{CertFiles, Gauge, PeerFiles, PeerKeyError, PeerKeys, Policy, Security, Verification};
+
 use super::ServerError;
 use super::certificate::ExpiryWarning;
 use super::reload::Schedule;
-use crate::config::{Config, PeerCredential, PeersWithoutCa, PlainHttp};
 use crate::listener::Acceptor;
-use crate::tls::{CertFiles, Gauge, PeerFiles, PeerKeyError, PeerKeys, Policy, Security, Verification};
 
 /// Minimum interval between incoming handshakes, which share a thread with Raft.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -86,7 +87,7 @@ pub(super) fn acceptor(security: &Security, config: &Config) -> Result<Option<Ar
     if cert.is_some() && !as_etcd.skips_peer_names {
         acceptor.verify_with(keys.clone());
     }
-    tokio::spawn(keep_current(keys.clone(), cert, acceptor.clone()));
+    super::spawn(keep_current(keys.clone(), cert, acceptor.clone()));
     Ok(Some(acceptor))
 }
 

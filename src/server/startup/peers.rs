@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use metcd_core::replica::admission::{Introduction, MemberTable, REINCARNATED};
 use metcd_core::replica::{self, Fatal, LeaderError, LeaderReply, LeaderRequest};
 use metcd_core::state::reader::Admission;
+use metcd_setup::config::advice::{JOIN_EMPTY_WITH_NEW_ID, REMOVE_UNKNOWN_ID};
 use metcd_storage::snapshot::{self, SnapshotError};
 use raft::eraftpb::Message;
 use serde::{Deserialize as _, Serialize};
@@ -18,7 +19,6 @@ use tokio::time::Instant;
 
 use super::cluster_check::Signals;
 use crate::api::node::{Alarms, Node};
-use crate::config::advice::{JOIN_EMPTY_WITH_NEW_ID, REMOVE_UNKNOWN_ID};
 use crate::raft_loop::{CheckReport, Event, NodeShared, PeerReport, Queued};
 use crate::transport::{Busy, PeerEvents, PeerRejection, PeerService, SenderIdentity, Transport};
 

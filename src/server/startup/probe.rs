@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use metcd_client::{Client, ClientError, Member};
 use metcd_core::state::command::MemberRecord;
+use metcd_setup::datadir::unbound::Votes;
 use metcd_storage::snapshot::etcd::Digests;
 use serde::{Deserialize, Serialize};
 
-use crate::datadir::unbound::Votes;
 use crate::raft_loop::{CheckReport, CheckState};
 use crate::transport::{FetchError, NO_CLUSTER, Transport};
 
@@ -70,7 +70,7 @@ pub(crate) struct EtcdLog {
     pub last: (u64, u64),
     /// The last entry that is known to be committed.
     pub committed: (u64, u64),
-    /// See [`EtcdPast::digest`](crate::datadir::origin::EtcdPast::digest).
+    /// See [`EtcdPast::digest`](metcd_setup::datadir::origin::EtcdPast::digest).
     pub digest: u64,
     /// The voters at the end of the log.
     pub voters: Vec<u64>,

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metcd_setup::config::Config;
+use metcd_setup::datadir::copies;
 use metcd_storage::linux;
 
 use crate::api::Api;
-use crate::config::Config;
-use crate::datadir::copies;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 /// The socket of the service manager, see sd_notify(3).

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use metcd_core::replica::Fatal;
 use metcd_core::resources::disk::Reclaim;
+use metcd_setup::config::Config;
 use metcd_storage::disk;
 use metcd_storage::store::{MemberStore, SpaceNeed};
 use metcd_storage::wal::WalEngine;
 use tokio::task::spawn_blocking;
 
 use super::free_space::release_reserve;
-use crate::config::Config;
 use crate::raft_loop::NodeShared;
 
 const INTERVAL: Duration = Duration::from_millis(250);

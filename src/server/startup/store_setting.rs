@@ -2,13 +2,13 @@
 
 use std::io;
 
+use metcd_setup::config::{Config, Loaded};
+use metcd_setup::datadir::{self, DataDir, Identity};
 use metcd_storage::disk;
 use metcd_storage::snapshot::Check;
 use metcd_storage::store::StoreBackend;
 
 use super::{ServerError, memory};
-use crate::config::{Config, Loaded};
-use crate::datadir::{self, DataDir, Identity};
 use crate::recovery::store_change;
 
 const KEY: &str = "store.backend";

@@ -15,8 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-
-use crate::config::{LogConfig, LogPeriod, LogRotation};
+use metcd_setup::config::{LogConfig, LogPeriod, LogRotation};
 
 const GZIP_SUFFIX: &str = ".gz";
 

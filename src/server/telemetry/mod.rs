@@ -25,13 +25,13 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
-use crate::config::{LogConfig, LogFormat, parse_filter};
 pub(crate) use audit::admit_rejection;
 use files::RotatingFile;
 pub use files::reopen_files;
 use format::{NodeLines, NodeName, ZapLines};
 pub(crate) use histogram::{Histogram, HistogramView};
 pub(crate) use metcd_core::state::auth::AUDIT_TARGET;
+use metcd_setup::config::{LogConfig, LogFormat, parse_filter};
 
 /// Target of access log events.
 pub(crate) const ACCESS_TARGET: &str = "access";
@@ -251,8 +251,9 @@ impl io::Write for Writers {
 
 #[cfg(test)]
 mod tests {
+    use metcd_setup::config::LogRotation;
+
     use super::*;
-    use crate::config::LogRotation;
 
     fn config(directory: &Path, format: LogFormat) -> LogConfig {
         LogConfig {
@@ -262,7 +263,7 @@ mod tests {
             rotation: LogRotation::default(),
             keep_files: 1,
             access_log: true,
-            ..crate::config::Config::default().log
+            ..metcd_setup::config::Config::default().log
         }
     }
 

@@ -2,9 +2,8 @@
 
 use std::error::Error as StdError;
 
+use metcd_setup::tls::TrustError;
 use reqwest::Url;
-
-use crate::tls::TrustError;
 
 /// Failure to fetch a peer's member table.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use metcd_core::sender::{IDLE_TIMEOUT, TransportLimits};
+use metcd_setup::tls::{Counted, Gauge, PeerKeys, Security, TrustError, no_server_config, verdict_of};
 use parking_lot::{Mutex, RwLock};
 use reqwest::{Method, Request, RequestBuilder, Response, Url};
 use tokio::time::sleep;
 
 use super::checksum;
 use super::resolve::{self, Resolver};
-use crate::tls::{Counted, Gauge, PeerKeys, Security, TrustError, no_server_config, verdict_of};
 
 /// Time after which TLS is retried with a peer that responded in plaintext.
 const PLAIN_FOR: Duration = Duration::from_secs(10);

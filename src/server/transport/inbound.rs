@@ -21,6 +21,8 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
 use metcd_core::sender::{StreamKind, TransportLimits};
+use metcd_setup::config::advice::MEMBER_UPDATE;
+use metcd_setup::tls::ClientCertificate;
 use reqwest::Url;
 use serde_json::json;
 
@@ -31,9 +33,7 @@ use super::snapshot_in::{ReceiveError, Receiver};
 use super::stream::RejectionLog;
 use super::wire::{self, Addressing};
 use super::{Busy, Identity, OUTDATED, PeerRejection, PeerService, SenderIdentity, Transport, ride, validate};
-use crate::config::advice::MEMBER_UPDATE;
 use crate::listener::{ReadBodyError, Remote, read_body};
-use crate::tls::ClientCertificate;
 
 /// Maximum body size of `POST /raft/call`.
 const MAX_CALL_BYTES: usize = 1 << 20;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use metcd_core::consensus::is_response;
 use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
 use metcd_core::sender::{Pushed, StreamKind, TransportLimits};
+use metcd_setup::tls::Security;
 use parking_lot::{Mutex, RwLock};
 use raft::eraftpb::{Message, MessageType};
 use reqwest::{Method, Url};
@@ -31,7 +32,6 @@ use super::stream::{PeerStream, RejectionLog};
 use super::wire::FIRST_START_PATH;
 use super::{Identity, Peer, PeerEvents, SenderIdentity, SnapshotSource, wire};
 use crate::telemetry::HistogramView;
-use crate::tls::Security;
 
 /// Time added to the deadline of a relayed request for the response to arrive.
 const CALL_SLACK: Duration = Duration::from_millis(100);

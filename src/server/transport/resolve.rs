@@ -112,8 +112,9 @@ impl Resolve for Resolver {
 
 #[cfg(test)]
 mod tests {
+    use metcd_setup::tls::Security;
+
     use super::*;
-    use crate::tls::Security;
     use crate::transport::http::Client;
     use metcd_core::sender::TransportLimits;
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

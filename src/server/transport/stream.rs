@@ -15,6 +15,7 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use metcd_core::replica::admission::{LEAVING, UNKNOWN};
 use metcd_core::sender::{Batch, BatchResult, Effect, Event, LinkFacts, Moment, Next, Route, Sender, StreamKind, TransportLimits, Turn};
+use metcd_setup::config::advice::ADVERTISE_PEER;
 use parking_lot::Mutex;
 use reqwest::{Method, Request};
 use tokio::time::sleep_until;
@@ -29,7 +30,6 @@ use super::response::{PeerResponse, SendResult, post};
 use super::ride::probes_reachability;
 use super::wire::{self, decode_batch, encode_into};
 use super::{MEMBER_REMOVED, PeerEvents, validate};
-use crate::config::advice::ADVERTISE_PEER;
 
 /// Downtime after which a warning is logged. A normal restart takes less time.
 const WARN_AFTER: Duration = Duration::from_secs(5);

@@ -167,7 +167,7 @@ impl Member {
     }
 
     fn is_owned_by_etcd(&self) -> bool {
-        metcd_server::datadir::etcd::is_owned_by_etcd(&self.own(""))
+        metcd_setup::datadir::etcd::is_owned_by_etcd(&self.own(""))
     }
 }
 
@@ -760,7 +760,7 @@ fn a_crash_during_the_transfer_names_the_member_and_both_remedies_work() {
         let root = tempfile::tempdir().unwrap();
         let [mut a, mut b, mut c] = interrupted_transfer(root.path());
         kill([&mut a, &mut b]);
-        metcd_server::datadir::unbound::empty(&b.own("snapshots")).unwrap();
+        metcd_setup::datadir::unbound::empty(&b.own("snapshots")).unwrap();
         b.start(Metcd).reports(&format!("(a) at {} has not finished", a.peer_url));
         if returns {
             a.start(Metcd);
@@ -894,7 +894,7 @@ fn check_and_start_accept_the_databases_on_which_etcd_runs() {
     // A revert of an unfinished conversion can return the original files.
     a.start(Metcd).put("second");
     until("the conversion is complete", || {
-        !metcd_server::datadir::etcd::is_converting(&a.own(""))
+        !metcd_setup::datadir::etcd::is_converting(&a.own(""))
     });
     a.kill();
 

@@ -68,7 +68,7 @@ impl Store {
     pub async fn s3(server: &S3Server, bucket: &str, prefix: &str) -> Store {
         let proxy = FaultProxy::start(server.port).await;
         let url = |port: u16| format!("s3://{bucket}/{prefix}?endpoint=http://127.0.0.1:{port}");
-        let _ = Arc::unwrap_or_clone(metcd_server::tls::provider()).install_default();
+        let _ = Arc::unwrap_or_clone(metcd_setup::tls::provider()).install_default();
         let client = AmazonS3Builder::new()
             .with_bucket_name(bucket)
             .with_access_key_id(KEY_ID)
@@ -131,7 +131,7 @@ impl Store {
 
     pub fn encrypted(mut self) -> Store {
         let file = self.dir.path().join("backup.key");
-        std::fs::write(&file, metcd_server::tls::PeerSecret::random().reveal()).unwrap();
+        std::fs::write(&file, metcd_setup::tls::PeerSecret::random().reveal()).unwrap();
         self.key_file = Some(file);
         self
     }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use metcd_server::backup::{self, BackupError, ClusterBackup, Destination, Found};
-use metcd_server::config::{BackupConfig, BackupUrl};
+use metcd_setup::config::{BackupConfig, BackupUrl};
 use tempfile::TempDir;
 
 use super::interrupt::Interrupt;

@@ -24,8 +24,8 @@ use clap::Args;
 use metcd_client::member_url::{MemberUrl, without_password};
 use metcd_client::{Range, Trust, etcd_spelled_out};
 use metcd_server::api::etcd::client::Trouble;
-use metcd_server::config::expand_home;
-use metcd_server::tls::private_key;
+use metcd_setup::config::expand_home;
+use metcd_setup::tls::private_key;
 use serde_json::json;
 use tokio::time::sleep;
 

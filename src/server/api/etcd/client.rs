@@ -14,6 +14,7 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use metcd_setup::tls::secure;
 use prost::Message;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -23,8 +24,6 @@ pub use super::status::{Code, Status};
 use metcd_client::Trust;
 use metcd_client::member_url::MemberUrl;
 use metcd_client::remedy::{self, Remedies};
-
-use crate::tls::secure;
 
 /// Ping interval while a call is in flight. etcd disconnects clients that ping every 5 s or more often.
 const PING_AFTER: Duration = Duration::from_secs(10);
@@ -92,8 +91,8 @@ impl Connection {
         // A failure affects only latency.
         let _ = tcp.set_nodelay(true);
         let socket = secure(tcp, &uri, trust).await;
-        let socket =
-            socket.map_err(|error| crate::tls::handshake_failure(&*error, &REMEDIES).map_or_else(|| lost(&*error), Trouble::Handshake))?;
+        let socket = socket
+            .map_err(|error| metcd_setup::tls::handshake_failure(&*error, &REMEDIES).map_or_else(|| lost(&*error), Trouble::Handshake))?;
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW)

@@ -1,5 +1,6 @@
 //! The `Cluster` service. Each member has one peer URL and one client URL.
 
+use metcd_setup::config::{Config, parse_etcd_peer_url, parse_peer_url};
 use metcd_storage::etcd_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberPromoteResponse,
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
@@ -9,7 +10,6 @@ use super::call::RpcCall;
 use super::status::{Code, Status};
 use super::{Handlers, error};
 use crate::api::{self, CommandError, ConflictCode, MemberUpdate, NewMember, Progress, RequestError};
-use crate::config::{Config, parse_etcd_peer_url, parse_peer_url};
 
 impl Handlers {
     pub(super) async fn member_add(&self, call: &RpcCall, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {

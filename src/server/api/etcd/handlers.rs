@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use metcd_setup::config::Config;
+
 use super::{gzip, idle, read_ahead};
 use crate::api::{Api, Caller, ClaimedUser};
-use crate::config::Config;
 
 /// The handlers of etcd's services, for one caller.
 #[derive(Clone)]

@@ -37,7 +37,7 @@ impl Handlers {
         let context = call.read(request.serializable);
         let mut query = range::query(request)?;
         if self.config.as_etcd.is_some() {
-            query.max_bytes = crate::config::ETCD_RESPONSE_BYTES as usize;
+            query.max_bytes = metcd_setup::config::ETCD_RESPONSE_BYTES as usize;
         }
         let max_bytes = query.max_bytes;
         let is_current = query.revision.is_none();

@@ -3,13 +3,13 @@
 //! The filters of a watch need no check: each takes four bytes, and its message has at most 64 KiB.
 
 use bytes::Bytes;
+use metcd_setup::config::Config;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use super::message::decode;
 use super::status::Status;
 use super::{error, txn};
 use crate::api::{MAX_TXN_DEPTH, RequestError, TxnLengths, max_unchecked_elements};
-use crate::config::Config;
 
 /// The most peer URLs of a member, and the most filters in the JSON of a watch.
 pub(super) const MAX_SCALARS: usize = 1024;

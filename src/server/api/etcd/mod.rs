@@ -44,6 +44,8 @@ mod write;
 
 use std::sync::Arc;
 
+use metcd_setup::config::Config;
+
 pub(crate) use self::call::caller_of;
 pub(crate) use self::grpc::{check_health, is_grpc, is_health_check, unavailable_for};
 use self::handlers::Handlers;
@@ -52,7 +54,6 @@ pub(crate) use self::json::spelling::spell_headers;
 pub(crate) use self::paths::is_call;
 pub(crate) use self::services::Kind;
 use crate::api::{Api, Caller};
-use crate::config::Config;
 
 /// The etcd version reported to clients, which use it for feature detection.
 pub const VERSION: &str = "3.7.4";

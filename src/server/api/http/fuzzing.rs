@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use metcd_client::v1::{AddMember, Compact, Grant, ReplaceMember, Transfer, UpdateMember, percent};
+use metcd_setup::config::{Config, Sources};
 use prost::Message as _;
 
 use super::accept::{Form, negotiate};
@@ -17,7 +18,6 @@ use super::params::Params;
 use super::route::{Route, resolve};
 use super::{json, span, txn, watch};
 use crate::api::{NewMember, Txn, check_txn};
-use crate::config::{Config, Sources};
 
 /// Parses a path with an optional query.
 pub(crate) fn urls(data: &[u8]) {
@@ -65,7 +65,7 @@ fn read_params(params: &mut Params) {
 /// Passes the input to every JSON body parser.
 pub(crate) fn json_bodies(data: &[u8]) {
     thread_local! {
-        static CONFIG: Option<Config> = crate::config::load(&Sources::default()).ok().map(|loaded| loaded.config);
+        static CONFIG: Option<Config> = metcd_setup::config::load(&Sources::default()).ok().map(|loaded| loaded.config);
     }
     CONFIG.with(|config| {
         let Some(config) = config else { return };

@@ -9,6 +9,7 @@ use http::StatusCode;
 use metcd_client::member_url::{Flaw, MemberUrl};
 use metcd_client::socket_url::SocketUrl;
 use metcd_client::v1;
+use metcd_setup::config::MAX_NAME_BYTES;
 use serde::Serialize;
 
 use super::error::{ApiError, Reply};
@@ -19,7 +20,6 @@ use super::params::{Params, decimal};
 use super::start_command::start_command;
 use super::state::App;
 use crate::api::{Api, Changed, Context, Leader, MAX_MEMBER_ID, Member, MemberUpdate, NewMember, Progress};
-use crate::config::MAX_NAME_BYTES;
 
 /// The response to the change of a member that is no longer listed.
 #[derive(Serialize)]

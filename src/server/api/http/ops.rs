@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use metcd_client::v1::Compact;
 use metcd_client::v1::status::{RaftRole, Status, Wal};
+use metcd_setup::config::{Config, Ui};
 use serde_json::json;
 
 use self::responses::seconds;
@@ -22,7 +23,6 @@ use super::respond;
 use super::route::Route;
 use super::state::App;
 use crate::api::{Api, FEATURE_LEVEL, Role};
-use crate::config::{Config, Ui};
 use crate::telemetry::LogHandle;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -4,9 +4,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use metcd_client::member_url::MemberUrl;
+use metcd_setup::config::Config;
 
 use crate::api::Member;
-use crate::config::Config;
 
 /// Returns the command for `new`. It repeats the TLS files and the engines of this member, whose configuration is `config`. `has_users`
 /// selects `cluster.join_peers`, which needs no token.

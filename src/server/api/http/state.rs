@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::FromRef;
+use metcd_setup::config::Config;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -11,7 +12,6 @@ use super::body::Measurements;
 use super::params::Params;
 use super::route::Target;
 use crate::api::{Api, Caller, Consistency, Context};
-use crate::config::Config;
 use crate::telemetry::LogHandle;
 
 /// The state shared by all requests.

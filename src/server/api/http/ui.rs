@@ -8,12 +8,12 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
+use metcd_setup::config::Ui;
 
 use super::error::{Problem, Reply};
 use super::extract::{NoQuery, Placeholder, Requester};
 use super::respond;
 use super::state::App;
-use crate::config::Ui;
 
 /// Allows resources and connections from this server only, and forbids converting strings to markup or code.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \

@@ -23,6 +23,7 @@ use metcd_core::state::command::{Body, CompareTarget, Idempotency, KeySpan, TxnO
 use metcd_core::state::outcome::{self, Success};
 use metcd_core::state::reader::ReadError;
 use metcd_core::state::{SnapshotView, StateReader, facts, level};
+use metcd_setup::config::Config;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -36,7 +37,6 @@ use super::permits::{Permit, Permits};
 use super::request::Request;
 use super::scans::{Admit, Scans, Threads};
 use super::{Api, CommandError, TimeoutCause, Unavailable, command_memory, permissions};
-use crate::config::Config;
 use crate::raft_loop::{ProposeError, WalShare};
 
 impl Request<'_> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use metcd_core::state::auth::command::{AuthChange, ChangePassword, CreateToken};
 use metcd_core::state::auth::{AuthError, Credentials, is_bcrypt};
+use metcd_setup::config::{Config, TokenLifetime};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -15,7 +16,6 @@ use super::error::{FailedRequest, RequestError};
 use super::passwords::{Algorithm, MAX_PASSWORD_BYTES};
 use super::request::Request;
 use super::{Api, AuthDone, CommandError, NewToken, Stages, Unavailable};
-use crate::config::{Config, TokenLifetime};
 
 /// bcrypt ignores the rest of a longer password.
 const BCRYPT_BYTES: usize = 72;

@@ -3,6 +3,7 @@
 use metcd_core::state::command::{Body, Delete, Put};
 use metcd_core::state::outcome::{DeleteResult, KeyValue, PutResult, Success};
 use metcd_core::state::reader::StateReader;
+use metcd_setup::config::LimitsConfig;
 use metcd_storage::store::StoreBackend;
 
 use super::Api;
@@ -10,7 +11,6 @@ use super::context::{Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::request::Request;
 use super::scans::memory_of;
-use crate::config::LimitsConfig;
 
 pub const MAX_KEY_BYTES: usize = 4096;
 

@@ -8,6 +8,7 @@ use metcd_core::consensus::{Impairment, PeerProgress};
 use metcd_core::replica::{LeaderReply, LeaderRequest, NewMember};
 use metcd_core::state::command::{Body, MemberRecord, MemberRole, MemberUpdate};
 use metcd_core::state::{LogPosition, level};
+use metcd_setup::config::PlainHttp;
 use tokio::time::Instant;
 use url::Url;
 
@@ -16,7 +17,6 @@ use super::error::{FailedRequest, RequestError};
 use super::node::{Alarms, Node};
 use super::request::Request;
 use super::{Api, TimeoutCause, Unavailable};
-use crate::config::PlainHttp;
 
 /// Time for which a request for the versions or the alarms waits for a peer.
 const PEER_WITHIN: Duration = Duration::from_secs(1);

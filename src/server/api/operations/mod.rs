@@ -91,7 +91,6 @@ pub(crate) use self::txn::check_txn;
 pub(crate) use self::txn::{TxnLengths, max_unchecked_elements};
 pub use self::usage::{usage_query, usage_response};
 pub(crate) use self::watch::{InitialState, NewWatch, Watch};
-use crate::config::Config;
 pub(crate) use crate::raft_loop::Unavailable;
 pub(crate) use crate::raft_loop::{BackupStatus, Histogram, StageTimes, Stages, TimeoutCause, WalShare};
 pub(crate) use crate::transport::{PeerMetrics, StreamMetrics};
@@ -121,6 +120,7 @@ pub(crate) use metcd_core::state::outcome::{
 pub(crate) use metcd_core::state::reader::{LeaseInfo, RangePage, RangeQuery};
 pub(crate) use metcd_core::state::usage::UsageQuery;
 pub(crate) use metcd_core::state::watch::{Changes, Encoded, Event, EventKind, PrevValues, RevisionEvents, WatchFilter, WatchMark};
+use metcd_setup::config::Config;
 
 /// Authentication settings that do not come from the replicated state.
 #[derive(Debug, Clone, Default)]

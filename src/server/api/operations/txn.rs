@@ -9,6 +9,7 @@ use bytes::Bytes;
 use metcd_core::state::command::{Body, Txn, TxnOp, TxnOpBody};
 use metcd_core::state::outcome::{CommandError, Success, TxnResponse, TxnResult};
 use metcd_core::state::reader::StateReader;
+use metcd_setup::config::{ETCD_RESPONSE_BYTES, LimitsConfig};
 
 use super::Api;
 use super::context::{Context, IdempotencyKey, WriteResult, Written};
@@ -16,7 +17,6 @@ use super::error::{RequestError, TxnList};
 use super::kv::{check_key, check_put};
 use super::request::Request;
 use super::scans::memory_of;
-use crate::config::{ETCD_RESPONSE_BYTES, LimitsConfig};
 
 /// Size limit of all get results in a transaction, equal to that of a list page. Larger request or value limits raise it.
 const MAX_ANSWER_BYTES: u64 = 16 << 20;

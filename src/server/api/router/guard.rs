@@ -6,12 +6,12 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use http::header::{HeaderMap, HeaderName, HeaderValue, ORIGIN};
 use http::request::Parts;
 use http::{Method, StatusCode, Version, header};
+use metcd_setup::config::Config;
+use metcd_setup::config::advice::{ALLOW_HOSTS, ALLOW_ORIGINS};
 
 use crate::api::http::error::{ApiError, Problem, Reply};
 use crate::api::http::respond;
 use crate::api::http::route::Route;
-use crate::config::Config;
-use crate::config::advice::{ALLOW_HOSTS, ALLOW_ORIGINS};
 use crate::listener::{LocalListener, OverTls};
 
 static SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use http::HeaderValue;
+use metcd_setup::config::Config;
 use tokio::time::Instant;
 
 use super::metrics::Metrics;
@@ -11,7 +12,6 @@ use super::slow::SlowRequests;
 use crate::api::Api;
 use crate::api::etcd::Etcd;
 use crate::api::http::state::App;
-use crate::config::Config;
 use crate::listener::ServeStats;
 use crate::telemetry::LogHandle;
 

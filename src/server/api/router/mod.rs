@@ -32,13 +32,13 @@ use axum::body::{Body, HttpBody};
 use axum::response::Response;
 use bytes::Bytes;
 use http::Request;
+use metcd_setup::config::Config;
 
 pub(crate) use self::layers::Service;
 use self::pipeline::{Pipeline, ResponseFuture};
 pub(crate) use self::startup::Waiting;
 use self::target::OnMetricsListener;
 use crate::api::etcd;
-use crate::config::Config;
 
 /// The service of the client listeners, from the start of the process to its end. Cheap to clone.
 #[derive(Clone)]

@@ -12,6 +12,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, Version, header};
+use metcd_setup::config::Config;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -31,7 +32,6 @@ use crate::api::http::state::{HandlerState, RequestState};
 use crate::api::http::watch::{NotStarted, START_WITHIN};
 use crate::api::http::{credentials, problem, respond};
 use crate::api::{Caller, ClaimedUser, etcd};
-use crate::config::Config;
 use crate::listener::{Downgraded, Remote};
 use crate::telemetry::ACCESS_TARGET;
 

@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode};
+use metcd_setup::config::Config;
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
@@ -24,7 +25,6 @@ use crate::api::http::error::{ApiError, Reply};
 use crate::api::http::params::Params;
 use crate::api::http::route::Route;
 use crate::api::http::{ops, probes, watch};
-use crate::config::Config;
 use crate::listener::HandlerInBody;
 
 /// Interval of the comments in a waiting event stream.

@@ -1,12 +1,12 @@
 //! TLS connections, and plaintext or invalid handshakes on a TLS port.
 
+use metcd_setup::tls::{Authority, CertFiles, Usable, provider};
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tokio_rustls::rustls::{self, ClientConfig, HandshakeKind, RootCertStore};
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
 use super::*;
-use crate::tls::{Authority, CertFiles, Usable, provider};
 
 /// A CA and a directory for the certificates that it issues.
 struct Pki {

@@ -12,9 +12,10 @@
 
 use std::collections::BTreeSet;
 
+use metcd_setup::config::advice::{MOVE_AND_JOIN, SNAPSHOT_SAVE};
+use metcd_setup::datadir::origin::{CLAIM_NAME, Claim};
+
 use super::rules::{Local, Observations};
-use crate::config::advice::{MOVE_AND_JOIN, SNAPSHOT_SAVE};
-use crate::datadir::origin::{CLAIM_NAME, Claim};
 use crate::raft_loop::{CheckReport, CheckState};
 use crate::startup::addresses::is_same_url;
 use crate::startup::probe::{Contact, Remote, can_write};

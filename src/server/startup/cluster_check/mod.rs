@@ -20,14 +20,14 @@ use futures_util::future::join_all;
 use metcd_client::{Client, Member};
 use metcd_core::replica::{self, Fatal};
 use metcd_core::state::StateReader;
+use metcd_setup::config::Config;
+use metcd_setup::datadir::origin::{CLAIM_NAME, Claim, Origin};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::contacts::Contacts;
 use super::first_start::join;
 use super::{election_timeout, probe};
-use crate::config::Config;
-use crate::datadir::origin::{CLAIM_NAME, Claim, Origin};
 use crate::raft_loop::{CheckState, Event, NodeShared};
 use crate::transport::Transport;
 use claims::Listing;

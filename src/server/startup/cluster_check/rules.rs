@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use metcd_core::state::command::MemberRecord;
-
-use super::claims::Listing;
-use crate::config::advice::{
+use metcd_setup::config::advice::{
     JOIN_AFTER_ADD, JOIN_AND_SETTING, JOIN_OR_STAY_ALONE, JOIN_SETTING, JOIN_URL, MEMBER_LIST, MOVE_AND_JOIN, RECOVERY, SHOW_STATUS,
     SNAPSHOT_RESTORE,
 };
-use crate::config::{Config, InitialMember};
-use crate::datadir::initial_cluster_id;
-use crate::datadir::origin::Origin;
+use metcd_setup::config::{Config, InitialMember};
+use metcd_setup::datadir::initial_cluster_id;
+use metcd_setup::datadir::origin::Origin;
+
+use super::claims::Listing;
 use crate::raft_loop::CheckState;
 use crate::startup::addresses::is_same_url;
 use crate::startup::probe::{Contact, Remote};

@@ -6,8 +6,8 @@
 //! *Invariant*: all members that reach [`Step::Chosen`] have the same cluster ID. Two IDs could not both get a Raft quorum, but a member
 //! with the other ID would be lost to the cluster.
 
-use crate::datadir::origin::Founding;
-use crate::datadir::unbound::{Ballot, Proposal, Votes};
+use metcd_setup::datadir::origin::Founding;
+use metcd_setup::datadir::unbound::{Ballot, Proposal, Votes};
 
 /// The result of one round of responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

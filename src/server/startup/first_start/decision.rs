@@ -16,16 +16,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metcd_core::state::command::MemberRecord;
-
-use super::agreement::{Step, Voter};
-use crate::config::advice::{
+use metcd_setup::config::advice::{
     ADVERTISE_PEER, AdvisedId, JOIN, JOIN_EMPTY, JOIN_INSTEAD, JOIN_WITH_NEW_ID, JoinAs, LISTEN_PEER, MEMBER_ADD, MEMBER_FLAG, MEMBER_LIST,
     MEMBER_REMOVE, RECOVER_ONE, SELECT_CLUSTER, SNAPSHOT_RESTORE, SPECIFY_ID,
 };
-use crate::config::{Config, InitialMember};
-use crate::datadir::initial_cluster_id;
-use crate::datadir::origin::Founding;
-use crate::datadir::unbound::{Unbound, Votes};
+use metcd_setup::config::{Config, InitialMember};
+use metcd_setup::datadir::initial_cluster_id;
+use metcd_setup::datadir::origin::Founding;
+use metcd_setup::datadir::unbound::{Unbound, Votes};
+
+use super::agreement::{Step, Voter};
 use crate::startup::addresses::is_same_url;
 use crate::startup::level;
 use crate::startup::probe::{EtcdLog, Remote, Report, Response, can_write};

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use metcd_setup::config::Config;
+use metcd_setup::tls::TrustError;
 use metcd_storage::snapshot::etcd::{Directory, EtcdMember};
 
 use super::join::transport_as;
-use crate::config::Config;
 use crate::recovery;
 use crate::startup::probe::{self, Response};
 use crate::startup::{ServerError, peer_tls};
-use crate::tls::TrustError;
 use crate::transport::{FetchError, Identity, Transport};
 
 const TIMEOUT: Duration = Duration::from_secs(3);

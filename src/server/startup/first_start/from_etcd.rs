@@ -4,15 +4,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use metcd_core::replica::AdvertisedInfo;
+use metcd_setup::config::Config;
+use metcd_setup::datadir::DataDir;
+use metcd_setup::datadir::etcd::Marker;
+use metcd_setup::datadir::origin::{Founding, Origin};
 use metcd_storage::snapshot::etcd::{Comparison, Digests, Directory};
 use tokio::sync::oneshot;
 
 use super::decision::Survey;
 use super::{FirstStart, Settled};
-use crate::config::Config;
-use crate::datadir::DataDir;
-use crate::datadir::etcd::Marker;
-use crate::datadir::origin::{Founding, Origin};
 use crate::recovery;
 use crate::startup::ServerError;
 use crate::startup::probe::{EtcdLog, Response};
@@ -184,7 +184,7 @@ impl FirstStart<'_> {
             client_url: String::new(),
             peer_url: Some(self.config.advertise.peer_url.clone()),
         };
-        crate::datadir::advertised::write(self.data_dir.path(), &published)?;
+        metcd_setup::datadir::advertised::write(self.data_dir.path(), &published)?;
         let origin = Origin {
             recovered_from: self.own().forces(),
             join: Some(self.config.cluster.join.clone()),

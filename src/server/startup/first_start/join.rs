@@ -10,16 +10,16 @@ use futures_util::future::join_all;
 use metcd_client::v1::AddMember;
 use metcd_client::{Client, ClientError, NO_PROBLEM, remedy, text};
 use metcd_core::sender::TransportLimits;
+use metcd_setup::config::Config;
+use metcd_setup::config::advice::{ADVERTISE_PEER, JOIN_AND_SETTING, JOIN_SETTING, LISTEN_PEER, WITH_JOIN_CA};
+use metcd_setup::datadir::DataDir;
+use metcd_setup::tls::Security;
 use raft::eraftpb::Message;
 use tokio::runtime::Handle;
 
 use super::decision::{has_member_table, peers_to_ask};
-use crate::config::Config;
-use crate::config::advice::{ADVERTISE_PEER, JOIN_AND_SETTING, JOIN_SETTING, LISTEN_PEER, WITH_JOIN_CA};
-use crate::datadir::DataDir;
 use crate::raft_loop::{Event, NodeShared, Phase};
 use crate::startup::{ServerError, no_transport, probe};
-use crate::tls::Security;
 use crate::transport::{Identity, Peer, PeerEvents, SenderIdentity, Transport};
 
 /// Interval between attempts to join.

@@ -15,6 +15,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use metcd_setup::config::{Config, default_name};
+use metcd_setup::datadir::DataDir;
+use metcd_setup::datadir::origin::{Founding, Origin, Source, is_restored_open};
+use metcd_setup::datadir::unbound::Unbound;
 use metcd_storage::snapshot::etcd::Directory;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -27,10 +31,6 @@ use super::peer_port::PeerPort;
 use super::probe::{self, Report, Response};
 use super::{ServerError, advertised_info};
 use crate::api::router::Waiting;
-use crate::config::{Config, default_name};
-use crate::datadir::DataDir;
-use crate::datadir::origin::{Founding, Origin, Source, is_restored_open};
-use crate::datadir::unbound::Unbound;
 use crate::raft_loop::now_ms;
 use crate::recovery;
 use crate::transport::{FirstStartServer, FirstStartService, SenderIdentity, Transport};
@@ -281,7 +281,7 @@ impl FirstStart<'_> {
         let path = self.data_dir.path();
         if self.directory.restored.is_none() {
             let info = advertised_info(self.config, &self.config.name().unwrap_or_else(|| default_name(id)));
-            crate::datadir::advertised::write(path, &info)?;
+            metcd_setup::datadir::advertised::write(path, &info)?;
         }
         let join = Some(Vec::new());
         let origin = match self.directory.restored {

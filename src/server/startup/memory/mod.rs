@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metcd_core::resources::memory::{MemberState, MemoryRule, MemoryUse, Usage, reserve};
+use metcd_setup::config::{Config, RaftConfig};
 use metcd_storage::store::{MemberStore, StoreBackend};
 
-use crate::config::{Config, RaftConfig};
 use crate::raft_loop::NodeShared;
 use system::Limit;
 

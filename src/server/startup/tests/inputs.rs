@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use crate::config::{AsEtcd, Config, InitialMember};
-use crate::datadir::initial_cluster_id;
-use crate::datadir::origin::Origin;
-use crate::datadir::unbound::{RestoredState, Unbound};
+use metcd_setup::config::{AsEtcd, Config, InitialMember};
+use metcd_setup::datadir::initial_cluster_id;
+use metcd_setup::datadir::origin::Origin;
+use metcd_setup::datadir::unbound::{RestoredState, Unbound};
+
 use crate::raft_loop::CheckReport;
 use crate::startup::cluster_check::claims::Listing;
 use crate::startup::cluster_check::rules::{Action, Local, Observations};

@@ -1,7 +1,8 @@
 //! The rules of 0.3.0 (commit 9eb1860) that were replaced. They show that the search finds faults. That release also compared no content,
 //! and did not store the peers of the first start.
 
-use crate::datadir::origin::Claim;
+use metcd_setup::datadir::origin::Claim;
+
 use crate::startup::cluster_check::claims::Listing;
 use crate::startup::cluster_check::rules::{Local, Observations};
 use crate::startup::probe::{Remote, can_write};

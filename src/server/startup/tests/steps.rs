@@ -1,6 +1,7 @@
 //! The steps of machines, clients and the network. The probes of one decision see one moment.
 
-use crate::datadir::origin::Founding;
+use metcd_setup::datadir::origin::Founding;
+
 use crate::raft_loop::CheckState;
 use crate::startup::first_start::decision::{Decision, Join};
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::datadir::origin::Founding;
-use crate::datadir::unbound::Votes;
+use metcd_setup::datadir::origin::Founding;
+use metcd_setup::datadir::unbound::Votes;
+
 use crate::raft_loop::CheckState;
 use crate::startup::cluster_check::claims::Listing;
 

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::tls::Security;
+use metcd_setup::tls::Security;
+
 use crate::transport::{Identity, Peer};
 use metcd_harness::nowhere;
 use raft::eraftpb::MessageType;

@@ -13,8 +13,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use metcd_setup::tls::Security;
+
 use crate::listener::{Acceptor, ServeLimits, serve};
-use crate::tls::Security;
 use crate::transport::{
     Busy, Identity, Peer, PeerEvents, PeerRejection, PeerServer, PeerService, SenderIdentity, SnapshotSource, Transport,
 };
@@ -370,7 +371,7 @@ pub async fn in_time<T>(future: impl Future<Output = T>) -> T {
 
 /// Returns a plain HTTP client.
 pub fn client() -> reqwest::Client {
-    let plain = crate::tls::no_server_config();
+    let plain = metcd_setup::tls::no_server_config();
     let client = reqwest::Client::builder().tls_backend_preconfigured(plain).no_proxy().build();
     client.expect("a client")
 }

@@ -15,7 +15,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::tls::Security;
+use metcd_setup::tls::Security;
+
 use crate::transport::{FetchError, Identity, MEMBER_REMOVED, Peer};
 use metcd_core::replica::{LeaderError, LeaderReply, LeaderRequest};
 use metcd_core::sender::TransportLimits;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use metcd_setup::tls::{Gauge, PeerKeys, PeerSecret, Security};
+
 use crate::listener::Acceptor;
-use crate::tls::{Gauge, PeerKeys, PeerSecret, Security};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};

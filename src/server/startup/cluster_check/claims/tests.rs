@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use metcd_core::state::command::MemberRecord;
+use metcd_setup::config::{Config, InitialMember};
+use metcd_setup::datadir::origin::{Founding, Origin};
 
 use super::*;
-use crate::config::{Config, InitialMember};
-use crate::datadir::origin::{Founding, Origin};
 use crate::startup::cluster_check::rules::Action;
 
 const OWN: u64 = 1;

@@ -14,10 +14,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use metcd_setup::datadir::origin::{EtcdPast, Founding};
 use metcd_storage::snapshot::etcd::Comparison;
 
 use super::{Cluster, Decision, LISTEN_FOR, Own, Survey, WAIT_FOR_ALL, WAIT_FOR_START, Wait, objection, wait};
-use crate::datadir::origin::{EtcdPast, Founding};
 use crate::startup::addresses::is_same_url;
 use crate::startup::level;
 use crate::startup::probe::{EtcdLog, Response};

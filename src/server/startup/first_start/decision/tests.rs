@@ -4,9 +4,10 @@
 
 use std::collections::BTreeSet;
 
+use metcd_setup::config::{Flag, FlagValue, Sources};
+use metcd_setup::datadir::unbound::{Ballot, Proposal, RestoredState};
+
 use super::*;
-use crate::config::{Flag, FlagValue, Sources};
-use crate::datadir::unbound::{Ballot, Proposal, RestoredState};
 use crate::raft_loop::{CheckReport, CheckState};
 
 const URLS: [&str; 3] = ["http://a:1", "http://b:1", "http://c:1"];
@@ -91,7 +92,7 @@ fn config(setup: Setup, replaces: bool) -> Config {
         origin: path.to_owned(),
     };
     let flags = settings.into_iter().map(flag).collect();
-    crate::config::load(&Sources {
+    metcd_setup::config::load(&Sources {
         flags,
         ..Sources::default()
     })
@@ -414,7 +415,7 @@ fn only_etcds_command_line_creates_an_empty_cluster_without_a_member() {
         panic!("the member votes")
     };
     assert!(reason.unwrap().contains("Missing members: 3."));
-    config.as_etcd = Some(crate::config::AsEtcd::default());
+    config.as_etcd = Some(metcd_setup::config::AsEtcd::default());
     assert!(matches!(without_third(&config), Decision::Wait(Wait { votes: Some(_), .. })));
 }
 
@@ -483,7 +484,7 @@ fn cluster_of_an_older_member_is_recognized_by_its_id() {
 #[test]
 fn majority_waits_longer_for_an_older_member_that_probes_before_it_listens() {
     let mut config = config(Setup::Listed, false);
-    config.as_etcd = Some(crate::config::AsEtcd::default());
+    config.as_etcd = Some(metcd_setup::config::AsEtcd::default());
     let directory = Unbound::default();
     let own = first_member(&config, &directory);
     let mut survey = survey(&own, [Kind::Twin, Kind::Silent], None, WAIT_FOR_ALL);

@@ -1,8 +1,8 @@
 use metcd_core::state::command::MemberRecord;
+use metcd_setup::config::{AsEtcd, Config};
+use metcd_setup::datadir::unbound::Unbound;
 
 use super::*;
-use crate::config::{AsEtcd, Config};
-use crate::datadir::unbound::Unbound;
 use crate::raft_loop::{CheckReport, CheckState};
 use crate::startup::first_start::decision::{Join, Peer, Wait};
 use crate::startup::probe::{Remote, Report};

@@ -44,7 +44,7 @@ impl ConfigError {
         }
     }
 
-    /// Marks all problems as semantic errors (see [`Problem::is_refusal`]).
+    /// Marks all problems as semantic errors (see [`Problem::is_rejection`]).
     pub(super) fn refusing(mut self) -> Self {
         self.problems.iter_mut().for_each(|problem| problem.is_rejection = true);
         self

@@ -6,7 +6,7 @@ use super::layer::Layer;
 use super::load::merge;
 use super::show;
 
-/// Parses a configuration file and checks that the output of [`show`] round-trips.
+/// Parses a configuration file and checks that the output of [`show()`] round-trips.
 pub fn config_file(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let Some(loaded) = read(text) else { return };

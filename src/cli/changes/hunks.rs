@@ -2,11 +2,12 @@
 //!
 //! `similar::TextDiff` would compile each of its algorithms for several types, which adds 10 s to a release build.
 
+use std::iter::zip;
 use std::time::{Duration, Instant};
 
-use similar::algorithms::{Capture, Compact, IdentifyDistinct, Replace, myers};
+use similar::algorithms::{Capture, Compact, DiffHook as _, IdentifyDistinct, NoFinishHook, Replace, myers};
 use similar::udiff::UnifiedHunkHeader;
-use similar::{DiffableStr as _, group_diff_ops};
+use similar::{DiffOp, DiffableStr as _, group_diff_ops};
 
 /// The search for the shortest diff is quadratic. After this time, the remaining lines are shown as replaced.
 const TIMEOUT: Duration = Duration::from_millis(500);
@@ -19,13 +20,8 @@ pub(super) fn hunks(old: &str, new: &str) -> String {
     let is_told = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
     let missing_newline = if is_told { "\n\\ No newline at end of file\n" } else { "\n" };
     let (old, new) = (old.tokenize_lines(), new.tokenize_lines());
-    let deadline = Some(Instant::now() + TIMEOUT);
-    let ids = IdentifyDistinct::<u32>::new(&old, 0..old.len(), &new, 0..new.len());
-    let (old_ids, new_ids) = (ids.old_lookup(), ids.new_lookup());
-    let mut found = Compact::new(Replace::new(Capture::new()), old_ids, new_ids);
-    let Ok(()) = myers::diff_deadline(&mut found, old_ids, ids.old_range(), new_ids, ids.new_range(), deadline);
     let mut text = String::new();
-    for hunk in group_diff_ops(found.into_inner().into_inner().into_ops(), CONTEXT_LINES) {
+    for hunk in group_diff_ops(operations(&old, &new), CONTEXT_LINES) {
         text += &format!("{}\n", UnifiedHunkHeader::new(&hunk));
         for change in hunk.iter().flat_map(|operation| operation.iter_changes(&old, &new)) {
             let line = change.value();
@@ -37,6 +33,33 @@ pub(super) fn hunks(old: &str, new: &str) -> String {
         }
     }
     text
+}
+
+fn operations(old: &[&str], new: &[&str]) -> Vec<DiffOp> {
+    // Hashing only the changed middle keeps a small edit of a large text fast.
+    let start = zip(old, new).take_while(|(old, new)| old == new).count();
+    let from_the_end = zip(old[start..].iter().rev(), new[start..].iter().rev());
+    let tail = from_the_end.take_while(|(old, new)| old == new).count();
+    let (old_end, new_end) = (old.len() - tail, new.len() - tail);
+    let ids = IdentifyDistinct::<u32>::new(old, start..old_end, new, start..new_end);
+    let mut found = Compact::new(Replace::new(Capture::new()), old, new);
+    if start > 0 {
+        let Ok(()) = found.equal(0, 0, start);
+    }
+    let (mut middle, deadline) = (NoFinishHook::new(&mut found), Some(Instant::now() + TIMEOUT));
+    let Ok(()) = myers::diff_deadline(
+        &mut middle,
+        ids.old_lookup(),
+        ids.old_range(),
+        ids.new_lookup(),
+        ids.new_range(),
+        deadline,
+    );
+    if tail > 0 {
+        let Ok(()) = found.equal(old_end, new_end, tail);
+    }
+    let Ok(()) = found.finish();
+    found.into_inner().into_inner().into_ops()
 }
 
 #[cfg(test)]
@@ -61,7 +84,8 @@ mod tests {
             let kinds = random.random_range(2..200);
             let mut lines: Vec<String> = (0..seed).map(|_| format!("{}\n", random.random_range(0..kinds))).collect();
             let old = lines.concat();
-            for _ in 0..random.random_range(0..8) {
+            let edits = if seed % 10 == 0 { seed } else { random.random_range(0..8) };
+            for _ in 0..edits {
                 let start = random.random_range(0..=lines.len());
                 let end = lines.len().min(start + random.random_range(0..4));
                 let added = (0..random.random_range(0..4)).map(|_| format!("{}\n", random.random_range(0..kinds)));

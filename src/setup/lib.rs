@@ -6,8 +6,8 @@
 //! | [`datadir`] | The lock, the identity and the other small files of the data directory |
 //! | [`tls`] | Certificates and peer authentication |
 //!
-//! The profile `release` does not optimize this crate, which shortens the first build. Work that is repeated for each request, entry or
-//! key belongs to another crate.
+//! The profile `release` does not optimize this crate, which shortens the first build. More than a few instructions for each request, entry
+//! or key belong to another crate.
 
 // Set here instead of in Cargo.toml, so that tests can use `unwrap` and `expect`.
 #![cfg_attr(not(test), warn(clippy::expect_used, clippy::unwrap_used, unreachable_pub))]

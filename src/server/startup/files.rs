@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use metcd_setup::config::{Config, PeersWithoutCa};
 use metcd_setup::tls::{
-    Description, Usage, ambiguous_in_ca_file, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, rejection_of_chain,
-    revoked_in_ca_file, unchecked_issuers, unsupported_in_ca_file, without_usage_in_ca_file,
+    Description, RevocationGaps, Usage, describe_ca_pem, describe_pem, describe_server_pem, expired_lists, rejection_of_chain,
+    revoked_in_ca_file, unsupported_in_ca_file, without_usage_in_ca_file,
 };
 
 use super::certificate::DAY;
@@ -129,16 +129,16 @@ fn trust_warnings(config: &Config) -> Vec<String> {
         let Some(file) = crl else { continue };
         let lists = std::fs::read(file).unwrap_or_default();
         if let Some(ca) = ca {
-            let authorities = std::fs::read(ca).unwrap_or_default();
+            let gaps = RevocationGaps::of(&std::fs::read(ca).unwrap_or_default(), &lists);
             let ca = ca.display();
-            warnings.extend(ambiguous_in_ca_file(&authorities, &lists).iter().map(|subject| {
+            warnings.extend(gaps.ambiguous.iter().map(|subject| {
                 format!(
                     "{section}.ca: the certificate {subject} in {ca} still admits clients and peers that omit it, because only another CA \
                      with the name of its issuer has revoked its serial number: to revoke it, add it to the list of its issuer's key. \
                      To keep it, replace it in {ca} with a certificate that has the same key and another serial number"
                 )
             }));
-            warnings.extend(unchecked_issuers(&authorities, &lists).iter().map(|issuer| {
+            warnings.extend(gaps.unchecked_issuers.iter().map(|issuer| {
                 format!(
                     "{section}.ca: {ca} has an intermediate without its issuer {issuer}, so a revocation of that issuer has no effect: \
                      if it is below a root in {ca}, add it to that file"
@@ -169,11 +169,41 @@ fn flaws(key: &str, file: &Option<PathBuf>, describe: impl Fn(&[u8]) -> Vec<Desc
 pub(super) async fn watch_trust(config: Arc<Config>) {
     let (mut schedule, mut logged, mut since) = (Schedule::new(), Vec::new(), Instant::now());
     loop {
-        let warnings = trust_warnings(&config);
+        // A list with 20,000 revocations takes 0.3 s.
+        let config = config.clone();
+        let Ok(warnings) = tokio::task::spawn_blocking(move || trust_warnings(&config)).await else {
+            return;
+        };
         if warnings != logged || since.elapsed() >= DAY {
             warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
             (logged, since) = (warnings, Instant::now());
         }
         schedule.due().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Reading a pipe without a writer stands for the parsing of a large list.
+    #[test]
+    fn a_slow_check_of_a_revocation_list_delays_no_other_task() {
+        let directory = tempfile::tempdir().unwrap();
+        let pipe = directory.path().join("crl.pem");
+        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        let mut config = Config::default();
+        config.tls_client.crl = Some(pipe.clone());
+        let (done, finished) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+            runtime.spawn(watch_trust(Arc::new(config)));
+            // The second task ends the read.
+            let written = runtime.spawn(async move { std::fs::write(pipe, "") });
+            done.send(runtime.block_on(written).unwrap()).unwrap();
+        });
+        finished.recv_timeout(Duration::from_secs(20)).unwrap().unwrap();
     }
 }

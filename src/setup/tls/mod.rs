@@ -39,7 +39,7 @@ pub use peer::{PeerKeyError, Verification};
 pub(crate) use pem::KeyError;
 pub use pem::private_key;
 pub use probe::presented_by;
-pub use revocation::{RevocationError, ambiguous_in_ca_file, expired_lists, revoked_in_ca_file, unchecked_issuers};
+pub use revocation::{RevocationError, RevocationGaps, expired_lists, revoked_in_ca_file};
 pub use secret::PeerSecret;
 pub use security::Counted;
 pub use security::{Gauge, Security};

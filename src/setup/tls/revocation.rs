@@ -116,12 +116,28 @@ pub fn revoked_in_ca_file(ca: &[u8], lists: &[u8]) -> Vec<String> {
     unusable.map(|one| one.subject().to_string()).collect()
 }
 
-/// Returns the subjects of the trusted certificates in a CA file whose serial number another CA with the name of their issuer has revoked.
-pub fn ambiguous_in_ca_file(ca: &[u8], lists: &[u8]) -> Vec<String> {
-    let authorities = pem::leading_certificates(ca);
-    let revoked = Revoked::parse(lists, &authorities).unwrap_or_default();
-    let distrusted = revoked.distrusted(&authorities);
-    let all = parse_all(&authorities);
+/// The certificates of a CA file for which a revocation can be without effect.
+pub struct RevocationGaps {
+    /// The subjects of the trusted certificates whose serial number another CA with the name of their issuer has revoked.
+    pub ambiguous: Vec<String>,
+    /// The issuers that the file lacks, if a root in it has revoked a certificate. Each of them can be that certificate.
+    pub unchecked_issuers: Vec<String>,
+}
+
+impl RevocationGaps {
+    pub fn of(ca: &[u8], lists: &[u8]) -> RevocationGaps {
+        let authorities = pem::leading_certificates(ca);
+        let revoked = Revoked::parse(lists, &authorities).unwrap_or_default();
+        RevocationGaps {
+            ambiguous: ambiguous(&authorities, &revoked),
+            unchecked_issuers: unchecked_issuers(&authorities, &revoked),
+        }
+    }
+}
+
+fn ambiguous(authorities: &[CertificateDer<'static>], revoked: &Revoked) -> Vec<String> {
+    let distrusted = revoked.distrusted(authorities);
+    let all = parse_all(authorities);
     let trusted = authorities.iter().filter(|one| !distrusted.contains(one));
     let named = trusted
         .filter_map(|one| parse(one).ok())
@@ -132,11 +148,8 @@ pub fn ambiguous_in_ca_file(ca: &[u8], lists: &[u8]) -> Vec<String> {
         .collect()
 }
 
-/// Returns the issuers that a CA file lacks, if a root in it has revoked a certificate. Each of them can be that certificate.
-pub fn unchecked_issuers(ca: &[u8], lists: &[u8]) -> Vec<String> {
-    let authorities = pem::leading_certificates(ca);
-    let revoked = Revoked::parse(lists, &authorities).unwrap_or_default();
-    let all = parse_all(&authorities);
+fn unchecked_issuers(authorities: &[CertificateDer<'static>], revoked: &Revoked) -> Vec<String> {
+    let all = parse_all(authorities);
     let has_revoked = |ca: &X509Certificate<'_>| revoked.by_subject.iter().any(|(issuer, _)| issuer == ca.subject().as_raw());
     if !all.iter().any(|ca| ca.subject() == ca.issuer() && has_revoked(ca)) {
         return Vec::new();

@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use crate::disk::{parent_of, remove_gradually, sync_dir, write_atomically};
 
-/// The place of metcd's files in a data directory of etcd's command line. The server's `datadir::etcd` has the reasons.
+/// The place of metcd's files in a data directory of etcd's command line. `metcd_setup::datadir::etcd` has the reasons.
 pub const BELOW_MEMBER: &str = "member/snap/metcd";
 /// The suffix of snapshots there. Cleanup jobs delete `*.snap`, because etcd does not need these files, but a store in memory does.
 pub const SUFFIX_IN_MEMBER: &str = "state";

@@ -241,8 +241,7 @@ fn revocation_list_belongs_to_the_ca_that_signed_it() {
         ["own", "stolen"].map(|name| files.is_accepted(name, ports)),
         [[true; 2], [false; 2]]
     );
-    let log = std::fs::read_to_string(files.0.path().join("log")).unwrap();
-    assert!(log.contains("own.crl has expired"), "{log}");
+    files.expect_log("own.crl has expired");
 }
 
 #[test]

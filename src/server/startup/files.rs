@@ -169,8 +169,8 @@ fn flaws(key: &str, file: &Option<PathBuf>, describe: impl Fn(&[u8]) -> Vec<Desc
 pub(super) async fn watch_trust(config: Arc<Config>) {
     let (mut schedule, mut logged, mut since) = (Schedule::new(), Vec::new(), Instant::now());
     loop {
-        // A list with 20,000 revocations takes 0.3 s.
         let config = config.clone();
+        // A list with 20,000 revocations takes about 0.3 s.
         let Ok(warnings) = tokio::task::spawn_blocking(move || trust_warnings(&config)).await else {
             return;
         };

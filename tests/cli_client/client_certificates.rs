@@ -206,7 +206,7 @@ fn all_requests(name: &str) -> Vec<Request> {
         add("post", path, true, [&[0, 0, 0, 0, message.len() as u8], &message[..]].concat());
     }
     let key = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, name);
-    let gateway = include_str!("../../src/server/api/etcd/json.rs")
+    let gateway = include_str!("../../src/server/api/etcd/paths.rs")
         .lines()
         .filter(|line| line.contains("pb."));
     for path in gateway.filter_map(|line| line.strip_prefix("    (\"")?.split('"').next()) {
@@ -217,6 +217,7 @@ fn all_requests(name: &str) -> Vec<Request> {
         };
         add("post", format!("/v3/{path}"), false, body.into());
     }
+    assert!(requests.iter().any(|request| request.path == "/v3/kv/put"));
     requests
 }
 

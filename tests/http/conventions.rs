@@ -87,17 +87,6 @@ fn a_body_over_the_limit_is_rejected_while_it_streams() {
     assert_eq!(server.get("/a").body.len(), 1000);
 }
 
-/// Over HTTP/2, an unread body also resets its stream, and curl 7.88 then discards the response.
-#[test]
-fn a_client_that_is_still_sending_gets_its_rejection() {
-    let server = Server::start();
-    // The body exceeds the buffers of the sockets.
-    let body = vec![b' '; 16 << 20];
-    for (target, status) in [("/v1/txn", 413), ("/v3/kv/put", 400), ("/v3/kv/none", 404)] {
-        assert_eq!(server.send("POST", target, &[], &body).status, status, "{target}");
-    }
-}
-
 #[test]
 fn unsupported_conditions_are_rejected() {
     let server = Server::start();

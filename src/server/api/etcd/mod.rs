@@ -52,7 +52,7 @@ use self::handlers::Handlers;
 pub(crate) use self::json::caller_of_json;
 pub(crate) use self::json::spelling::spell_headers;
 pub(crate) use self::paths::is_call;
-pub(crate) use self::services::{Kind, path_has_request_stream};
+pub(crate) use self::services::Kind;
 use crate::api::{Api, Caller};
 
 /// The etcd version reported to clients, which use it for feature detection.

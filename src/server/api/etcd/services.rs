@@ -78,11 +78,6 @@ pub(super) fn has_request_stream(name: &str) -> bool {
     matches!(name, "etcdserverpb.Watch/Watch" | "etcdserverpb.Lease/LeaseKeepAlive")
 }
 
-/// Returns whether the method of a gateway path has a request stream.
-pub(crate) fn path_has_request_stream(path: &str) -> bool {
-    super::paths::named(path).is_some_and(|(service, method)| has_request_stream(&format!("{service}/{method}")))
-}
-
 /// Category of a method, for authentication and the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {

@@ -160,11 +160,7 @@ impl Pipeline {
         }
         if route == Route::Etcd {
             let layers = exchange.layers.ok_or_else(|| self.startup.not_ready())?;
-            let body = match etcd::path_has_request_stream(parts.uri.path()) {
-                true => body.into_stream(),
-                false => body.into_body(),
-            };
-            let request = Request::from_parts(parts.clone(), body);
+            let request = Request::from_parts(parts.clone(), body.into_stream());
             return Ok(Handler::call(handlers::gateway, request, layers.clone()).await);
         }
         let Some(handler) = handlers::find(route, &parts.method) else {

@@ -404,6 +404,83 @@ fn gateway_spells_header_names_as_etcd_and_the_http_api_in_lowercase() {
     }
 }
 
+/// Requests that are rejected before the end of a large body, with their status.
+const EARLY_REJECTIONS: [(&str, u16); 4] = [
+    ("/v1/txn", 413),
+    ("/v3/kv/put", 400),
+    ("/v3/watch", 400),
+    ("/v3/lease/keepalive", 400),
+];
+
+/// Returns an unfinished JSON document that exceeds the buffers of the sockets and the windows of HTTP/2.
+fn endless_document() -> Vec<u8> {
+    [&b"{\"key\":\""[..], &vec![b'a'; 16 << 20]].concat()
+}
+
+#[test]
+fn a_client_that_is_still_sending_gets_its_rejection() {
+    let server = Server::start();
+    let body = endless_document();
+    for (target, status) in EARLY_REJECTIONS {
+        assert_eq!(server.send("POST", target, &[], &body).status, status, "{target}");
+    }
+}
+
+/// After a reset, curl 7.88 discards the response.
+#[test]
+fn a_rejection_does_not_reset_an_http2_request() {
+    use futures_util::StreamExt as _;
+
+    let server = Server::start();
+    let document = bytes::Bytes::from(endless_document());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let socket = tokio::net::TcpStream::connect(&server.address).await.unwrap();
+        let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(socket));
+        let (mut sender, connection) = handshake.await.unwrap();
+        tokio::spawn(connection);
+        for (target, status) in EARLY_REJECTIONS {
+            let chunks = Vec::from_iter(document.chunks(64 << 10).map(|chunk| document.slice_ref(chunk)));
+            let (sent, was_sent) = tokio::sync::oneshot::channel();
+            let last = futures_util::stream::once(async { sent.send(()).map(|()| bytes::Bytes::new()).unwrap() });
+            let body = futures_util::stream::iter(chunks).chain(last).map(Ok::<_, std::io::Error>);
+            let request = http::Request::post(format!("http://{}{target}", server.address));
+            let response = sender.send_request(request.body(axum::body::Body::from_stream(body)).unwrap());
+            let response = tokio::time::timeout(TIMEOUT, response).await.unwrap().unwrap();
+            assert_eq!(response.status(), status, "{target}");
+            let was_sent = tokio::time::timeout(TIMEOUT, was_sent).await.unwrap();
+            assert!(was_sent.is_ok(), "{target}: the stream was reset");
+        }
+    });
+}
+
+#[test]
+fn a_rejection_of_the_gateway_keeps_the_connection() {
+    let server = Server::start();
+    assert_eq!(server.put("/v1/auth/users/root", r#"{"roles":["root"]}"#).status, 201);
+    assert_eq!(server.post("/v1/auth/tokens", &serde_json::json!({"user": "root"})).status, 201);
+    assert_eq!(server.put("/v1/auth", r#"{"enabled":true}"#).status, 200);
+    let mut connection = std::io::BufReader::new(std::net::TcpStream::connect(&server.address).unwrap());
+    connection.get_ref().set_read_timeout(Some(TIMEOUT)).unwrap();
+    let head = |target: &str, framing: &str| format!("POST {target} HTTP/1.1\r\nHost: {}\r\n{framing}\r\n\r\n", server.address);
+    let (sized, chunked) = ("Content-Length: 2", "Transfer-Encoding: chunked");
+    for (request, after_the_response, status) in [
+        (head("/v3/kv/put", sized) + "{}", "", " 400 "),
+        (head("/v3/kv/put", chunked) + "2\r\n{}\r\n0\r\n\r\n", "", " 400 "),
+        (head("/v3/kv/put", sized), "{}", " 400 "),
+        (head("/v3/auth/status", sized) + "{}", "", " 200 "),
+    ] {
+        connection.get_mut().write_all(request.as_bytes()).unwrap();
+        let lines = std::io::BufRead::lines(&mut connection).map(|line| line.unwrap().to_lowercase());
+        let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+        assert!(head.first().is_some_and(|line| line.contains(status)), "{request}: {head:?}");
+        assert!(!head.contains(&"connection: close".into()), "{request}: {head:?}");
+        let length = head.iter().find_map(|line| line.strip_prefix("content-length: "));
+        connection.read_exact(&mut vec![0; length.unwrap().parse().unwrap()]).unwrap();
+        connection.get_mut().write_all(after_the_response.as_bytes()).unwrap();
+    }
+}
+
 #[test]
 fn status_has_an_empty_downgrade_info() {
     let status = Server::start().post("/v3/maintenance/status", &serde_json::json!({})).json();

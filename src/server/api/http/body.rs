@@ -29,6 +29,8 @@ pub(crate) struct Measurements {
     pub(crate) received: AtomicU64,
     /// The body was dropped before its end. An HTTP/1 connection may not be reusable.
     pub(crate) has_unread_body: AtomicBool,
+    /// The response has a successful status. A body that still exists is a request stream, which ends with the response and is not drained.
+    pub(crate) has_succeeded: AtomicBool,
     /// The handler has passed the `Idempotency-Key` to its operation.
     pub(crate) uses_idempotency_key: AtomicBool,
 }
@@ -59,11 +61,6 @@ impl RequestBody {
             return Body::empty();
         }
         Body::new(self)
-    }
-
-    /// Returns the plain body, for a stream that can outlive the response headers.
-    pub(crate) fn into_stream(mut self) -> Body {
-        std::mem::take(&mut self.body)
     }
 }
 
@@ -97,7 +94,7 @@ impl HttpBody for RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        if self.is_end_stream() {
+        if self.is_end_stream() || self.measurements.has_succeeded.load(Ordering::Relaxed) {
             return;
         }
         self.measurements.has_unread_body.store(true, Ordering::Relaxed);
@@ -187,6 +184,18 @@ mod tests {
         super::read(&mut RequestBody::new(body, false, Arc::default()).into_body(), limits, too_large)
             .await
             .map_err(|error| error.problem)
+    }
+
+    #[tokio::test]
+    async fn a_request_stream_is_not_drained_after_its_successful_response() {
+        for has_succeeded in [false, true] {
+            let (client, mut chunks) = tokio::sync::mpsc::channel::<Result<Bytes, axum::Error>>(1);
+            let open = Body::from_stream(stream::poll_fn(move |cx| chunks.poll_recv(cx)));
+            let body = RequestBody::new(open, false, Arc::default());
+            body.measurements.has_succeeded.store(has_succeeded, Ordering::Relaxed);
+            drop(body);
+            assert_eq!(client.is_closed(), has_succeeded);
+        }
     }
 
     #[tokio::test]

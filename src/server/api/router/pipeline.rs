@@ -160,7 +160,7 @@ impl Pipeline {
         }
         if route == Route::Etcd {
             let layers = exchange.layers.ok_or_else(|| self.startup.not_ready())?;
-            let request = Request::from_parts(parts.clone(), body.into_stream());
+            let request = Request::from_parts(parts.clone(), body.into_body());
             return Ok(Handler::call(handlers::gateway, request, layers.clone()).await);
         }
         let Some(handler) = handlers::find(route, &parts.method) else {
@@ -236,6 +236,7 @@ impl Pipeline {
         let Exchange { parts, route, .. } = exchange;
         problem::write_body(response, parts);
         let status = response.status();
+        exchange.measurements.has_succeeded.store(status.is_success(), Ordering::Relaxed);
         let is_unavailable = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
             || response.extensions().get::<NotStarted>().is_some();
         let headers = response.headers_mut();
@@ -245,8 +246,8 @@ impl Pipeline {
         if self.guard.depends_on_origin() {
             headers.append(header::VARY, HeaderValue::from_static("Origin"));
         }
-        // The unread body would block the next request.
-        let has_unread_body = exchange.measurements.has_unread_body.load(Ordering::Relaxed);
+        // The unread body would block the next request. etcd's clients keep their connection, which closes only if the drain fails.
+        let has_unread_body = *route != Route::Etcd && exchange.measurements.has_unread_body.load(Ordering::Relaxed);
         // A web page cannot choose a new connection, so a TCP balancer would pass each retry of its copy to this member.
         let must_move = is_unavailable && matches!(route, Route::Range | Route::Watch);
         if (has_unread_body || must_move) && parts.version <= Version::HTTP_11 {

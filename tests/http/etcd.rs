@@ -464,11 +464,10 @@ fn a_rejection_of_the_gateway_keeps_the_connection() {
     connection.get_ref().set_read_timeout(Some(TIMEOUT)).unwrap();
     let head = |target: &str, framing: &str| format!("POST {target} HTTP/1.1\r\nHost: {}\r\n{framing}\r\n\r\n", server.address);
     let (sized, chunked) = ("Content-Length: 2", "Transfer-Encoding: chunked");
-    for (request, after_the_response, status) in [
-        (head("/v3/kv/put", sized) + "{}", "", " 400 "),
-        (head("/v3/kv/put", chunked) + "2\r\n{}\r\n0\r\n\r\n", "", " 400 "),
-        (head("/v3/kv/put", sized), "{}", " 400 "),
-        (head("/v3/auth/status", sized) + "{}", "", " 200 "),
+    for (request, status) in [
+        (head("/v3/kv/put", sized) + "{}", " 400 "),
+        (head("/v3/kv/put", chunked) + "2\r\n{}\r\n0\r\n\r\n", " 400 "),
+        (head("/v3/auth/status", sized) + "{}", " 200 "),
     ] {
         connection.get_mut().write_all(request.as_bytes()).unwrap();
         let lines = std::io::BufRead::lines(&mut connection).map(|line| line.unwrap().to_lowercase());
@@ -477,8 +476,29 @@ fn a_rejection_of_the_gateway_keeps_the_connection() {
         assert!(!head.contains(&"connection: close".into()), "{request}: {head:?}");
         let length = head.iter().find_map(|line| line.strip_prefix("content-length: "));
         connection.read_exact(&mut vec![0; length.unwrap().parse().unwrap()]).unwrap();
-        connection.get_mut().write_all(after_the_response.as_bytes()).unwrap();
     }
+}
+
+/// The listener would take a body that arrives after its response for the next request line, and miss the `#` in the real one.
+#[test]
+fn a_large_body_that_arrives_after_its_rejection_ends_the_connection() {
+    let server = Server::start();
+    server.put("/a", "keep");
+    let mut connection = std::net::TcpStream::connect(&server.address).unwrap();
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let (host, body) = (&server.address, "\n{}".repeat(100_000));
+    let head = format!("PUT /v3/kv/put HTTP/1.1\r\nHost: {host}\r\nContent-Length: {}\r\n\r\n", body.len());
+    connection.write_all(head.as_bytes()).unwrap();
+    let mut status = [0; 12];
+    connection.read_exact(&mut status).unwrap();
+    assert_eq!(&status, b"HTTP/1.1 501");
+    let next = format!("DELETE /a#b HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    // Each call fails if the server has closed the connection.
+    let _ = connection.write_all((body + &next).as_bytes());
+    let mut rest = Vec::new();
+    let _ = connection.read_to_end(&mut rest);
+    assert!(!String::from_utf8_lossy(&rest).contains("HTTP/1.1"));
+    assert_eq!(server.get("/a").text(), "keep");
 }
 
 #[test]

@@ -20,6 +20,8 @@ use crate::listener::is_body_timeout;
 /// Limits for draining an unread body, which allows the client to receive the response.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 const DRAIN_BYTES: usize = 64 << 20;
+/// A body up to this size fits into the buffers of the sockets, so its client is not blocked in a write.
+const SMALL_BYTES: u64 = 64 << 10;
 
 /// The measurements of a request, which the pipeline reads after the handler has consumed the request.
 #[derive(Default)]
@@ -41,6 +43,8 @@ pub(crate) struct RequestBody {
     /// The request has `Expect: 100-continue` and was not read, so the client has not started sending.
     awaits_continue: bool,
     done: bool,
+    /// A small body is not drained. With HTTP/1, hyper then keeps the connection if the whole body has arrived, and closes it otherwise.
+    pub(crate) leaves_small_rest: bool,
     measurements: Arc<Measurements>,
 }
 
@@ -51,6 +55,7 @@ impl RequestBody {
             body,
             awaits_continue: expects_continue,
             done: false,
+            leaves_small_rest: false,
             measurements,
         }
     }
@@ -95,6 +100,13 @@ impl HttpBody for RequestBody {
 impl Drop for RequestBody {
     fn drop(&mut self) {
         if self.is_end_stream() || self.measurements.has_succeeded.load(Ordering::Relaxed) {
+            return;
+        }
+        let known_bytes = self
+            .size_hint()
+            .lower()
+            .saturating_add(self.measurements.received.load(Ordering::Relaxed));
+        if self.leaves_small_rest && known_bytes <= SMALL_BYTES {
             return;
         }
         self.measurements.has_unread_body.store(true, Ordering::Relaxed);

@@ -144,7 +144,7 @@ impl Pipeline {
     }
 
     /// Responds to the requests that need no handler or cannot have one yet. For all others, authenticates the caller and calls the handler.
-    async fn dispatch(self: &Arc<Self>, exchange: &Exchange<'_>, target: Result<Target, ApiError>, body: RequestBody) -> Reply {
+    async fn dispatch(self: &Arc<Self>, exchange: &Exchange<'_>, target: Result<Target, ApiError>, mut body: RequestBody) -> Reply {
         // gRPC clients take 503 as `UNAVAILABLE`, and the other errors of an HTTP route as final.
         if is_downgraded_grpc(&exchange.parts) {
             return Err(self.startup.not_ready());
@@ -160,6 +160,8 @@ impl Pipeline {
         }
         if route == Route::Etcd {
             let layers = exchange.layers.ok_or_else(|| self.startup.not_ready())?;
+            // As with etcd, a rejected call keeps its connection.
+            body.leaves_small_rest = parts.version <= Version::HTTP_11;
             let request = Request::from_parts(parts.clone(), body.into_body());
             return Ok(Handler::call(handlers::gateway, request, layers.clone()).await);
         }
@@ -246,8 +248,8 @@ impl Pipeline {
         if self.guard.depends_on_origin() {
             headers.append(header::VARY, HeaderValue::from_static("Origin"));
         }
-        // The unread body would block the next request. etcd's clients keep their connection, which closes only if the drain fails.
-        let has_unread_body = *route != Route::Etcd && exchange.measurements.has_unread_body.load(Ordering::Relaxed);
+        // The unread body would block the next request, and the listener would take its late bytes for a request line.
+        let has_unread_body = exchange.measurements.has_unread_body.load(Ordering::Relaxed);
         // A web page cannot choose a new connection, so a TCP balancer would pass each retry of its copy to this member.
         let must_move = is_unavailable && matches!(route, Route::Range | Route::Watch);
         if (has_unread_body || must_move) && parts.version <= Version::HTTP_11 {

@@ -481,24 +481,26 @@ fn a_rejection_of_the_gateway_keeps_the_connection() {
 
 /// The listener would take a body that arrives after its response for the next request line, and miss the `#` in the real one.
 #[test]
-fn a_large_body_that_arrives_after_its_rejection_ends_the_connection() {
+fn a_body_that_arrives_after_its_rejection_closes_the_connection() {
     let server = Server::start();
     server.put("/a", "keep");
-    let mut connection = std::net::TcpStream::connect(&server.address).unwrap();
-    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let (host, body) = (&server.address, "\n{}".repeat(100_000));
-    let head = format!("PUT /v3/kv/put HTTP/1.1\r\nHost: {host}\r\nContent-Length: {}\r\n\r\n", body.len());
-    connection.write_all(head.as_bytes()).unwrap();
-    let mut status = [0; 12];
-    connection.read_exact(&mut status).unwrap();
-    assert_eq!(&status, b"HTTP/1.1 501");
-    let next = format!("DELETE /a#b HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    // Each call fails if the server has closed the connection.
-    let _ = connection.write_all((body + &next).as_bytes());
-    let mut rest = Vec::new();
-    let _ = connection.read_to_end(&mut rest);
-    assert!(!String::from_utf8_lossy(&rest).contains("HTTP/1.1"));
-    assert_eq!(server.get("/a").text(), "keep");
+    for repeats in [1, 100_000] {
+        let mut connection = std::net::TcpStream::connect(&server.address).unwrap();
+        connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let (host, body) = (&server.address, "\n{}".repeat(repeats));
+        let head = format!("PUT /v3/kv/put HTTP/1.1\r\nHost: {host}\r\nContent-Length: {}\r\n\r\n", body.len());
+        connection.write_all(head.as_bytes()).unwrap();
+        let mut status = [0; 12];
+        connection.read_exact(&mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 501");
+        let next = format!("DELETE /a#b HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+        // Each call fails if the server has closed the connection.
+        let _ = connection.write_all((body + &next).as_bytes());
+        let mut rest = Vec::new();
+        let _ = connection.read_to_end(&mut rest);
+        assert!(!String::from_utf8_lossy(&rest).contains("HTTP/1.1"), "{repeats}");
+        assert_eq!(server.get("/a").text(), "keep");
+    }
 }
 
 #[test]

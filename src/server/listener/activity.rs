@@ -47,6 +47,8 @@ pub(super) struct Activity {
     pub(super) head_late: Flag,
     /// HTTP/1: the response headers were passed to hyper.
     pub(super) answered: Flag,
+    /// HTTP/1: a request body was dropped before its end.
+    pub(super) body_dropped: Flag,
     /// The last write blocked.
     pub(super) write_stalled: Flag,
     /// The client closed its side with a request in flight.
@@ -97,6 +99,7 @@ impl Activity {
             head_begun,
             head_late: Flag::default(),
             answered: Flag::default(),
+            body_dropped: Flag::default(),
             write_stalled: Flag::default(),
             half_closed: Flag::default(),
             needs_client: Flag::default(),

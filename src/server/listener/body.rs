@@ -25,6 +25,8 @@ pub struct RequestBody {
     timeout: Duration,
     activity: Arc<Activity>,
     waiting: Option<StallTimer>,
+    /// A chunked body does not report its end with `is_end_stream`.
+    is_over: bool,
 }
 
 impl RequestBody {
@@ -34,6 +36,15 @@ impl RequestBody {
             timeout,
             activity,
             waiting: None,
+            is_over: false,
+        }
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        if !self.is_over && !self.inner.is_end_stream() && !self.activity.http2.is_set() {
+            self.activity.body_dropped.set(true);
         }
     }
 }
@@ -71,6 +82,7 @@ impl HttpBody for RequestBody {
             if let Some(waiting) = &mut this.waiting {
                 waiting.restart();
             }
+            this.is_over = frame.is_none();
             return Poll::Ready(frame.map(|result| result.map_err(BodyError::from)));
         }
         let draining = &this.activity.draining;

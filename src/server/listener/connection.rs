@@ -15,6 +15,7 @@ use axum::http::{
     header::{AUTHORIZATION, CONTENT_TYPE},
 };
 use bytes::Bytes;
+use futures_util::future::{MaybeDone, maybe_done};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use metcd_core::state::auth::Credentials;
@@ -266,7 +267,7 @@ impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
             request.extensions_mut().insert(hold::Downgraded);
         }
         TrackedFuture {
-            inner: Oneshot::new(self.inner.clone(), request),
+            inner: maybe_done(Oneshot::new(self.inner.clone(), request)),
             in_flight: Some(in_flight),
             charge: None,
             activity: self.activity.clone(),
@@ -279,9 +280,9 @@ impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
 
 pin_project_lite::pin_project! {
     /// Response future that moves the in-flight guard into the response body.
-    struct TrackedFuture<F> {
+    struct TrackedFuture<F: Future> {
         #[pin]
-        inner: F,
+        inner: MaybeDone<F>,
         in_flight: Option<InFlight>,
         charge: Option<Charge>,
         activity: Arc<Activity>,
@@ -299,10 +300,22 @@ where
     type Output = Result<Response<ResponseBody<B>>, E>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let this = self.project();
+        let mut this = self.project();
         let connection = (*this.address, this.activity.clone());
-        let poll = || budget::with_attached(this.charge, || this.inner.poll(cx));
-        let response = ready!(super::remote::CONNECTION.sync_scope(connection, poll))?;
+        let poll = || budget::with_attached(this.charge, || this.inner.as_mut().poll(cx));
+        ready!(super::remote::CONNECTION.sync_scope(connection, poll));
+        // In its next poll, hyper reads the rest of a dropped body if it has arrived, and otherwise decides to close the connection. After
+        // the response, those bytes would count as the next request line, and the response could not announce the closing.
+        if this.activity.body_dropped.is_set() {
+            this.activity.body_dropped.set(false);
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        // Both are present because a future is not polled after completion.
+        let (Some(response), Some(in_flight)) = (this.inner.take_output(), this.in_flight.take()) else {
+            return Poll::Pending;
+        };
+        let response = response?;
         let charge = this.charge.take();
         if let Some(charge) = &charge {
             if let Some(bytes) = response.body().size_hint().exact() {
@@ -323,10 +336,6 @@ where
             let has_end = !*this.may_be_open_ended || response.body().size_hint().exact().is_some();
             this.activity.open_ended.set(!has_end);
         }
-        // The guard is present because a future is not polled after completion.
-        let Some(in_flight) = this.in_flight.take() else {
-            return Poll::Pending;
-        };
         Poll::Ready(Ok(response.map(|body| ResponseBody::new(body, in_flight, charge, late_timeout))))
     }
 }

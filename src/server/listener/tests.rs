@@ -23,6 +23,7 @@ mod shutdown;
 #[cfg(target_os = "linux")]
 mod socket_options;
 mod tls;
+mod unread_body;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 

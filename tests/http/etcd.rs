@@ -490,9 +490,9 @@ fn a_body_that_arrives_after_its_rejection_closes_the_connection() {
         let (host, body) = (&server.address, "\n{}".repeat(repeats));
         let head = format!("PUT /v3/kv/put HTTP/1.1\r\nHost: {host}\r\nContent-Length: {}\r\n\r\n", body.len());
         connection.write_all(head.as_bytes()).unwrap();
-        let mut status = [0; 12];
-        connection.read_exact(&mut status).unwrap();
-        assert_eq!(&status, b"HTTP/1.1 501");
+        let lines = std::io::BufRead::lines(std::io::BufReader::new(&connection)).map(|line| line.unwrap().to_lowercase());
+        let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+        assert!(head[0].contains(" 501 ") && head.contains(&"connection: close".into()), "{head:?}");
         let next = format!("DELETE /a#b HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
         // Each call fails if the server has closed the connection.
         let _ = connection.write_all((body + &next).as_bytes());

@@ -26,6 +26,11 @@ impl Flag {
     pub(super) fn set(&self, value: bool) {
         self.0.store(value, Relaxed);
     }
+
+    /// Clears the flag and returns whether it was set.
+    pub(super) fn take(&self) -> bool {
+        self.is_set() && self.0.swap(false, Relaxed)
+    }
 }
 
 /// State of one connection.
@@ -132,6 +137,7 @@ impl Activity {
         self.requests.fetch_add(1, Relaxed);
         self.head_begun.set(false);
         self.answered.set(false);
+        self.body_dropped.set(false);
         // A pipelined request can follow a half-close, which is then detected again.
         self.half_closed.set(false);
     }

@@ -25,7 +25,7 @@ pub struct RequestBody {
     timeout: Duration,
     activity: Arc<Activity>,
     waiting: Option<StallTimer>,
-    /// A chunked body does not report its end with `is_end_stream`.
+    /// The last frame was read. `is_end_stream` does not report that for a chunked body.
     is_over: bool,
 }
 

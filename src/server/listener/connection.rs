@@ -305,9 +305,8 @@ where
         let poll = || budget::with_attached(this.charge, || this.inner.as_mut().poll(cx));
         ready!(super::remote::CONNECTION.sync_scope(connection, poll));
         // In its next poll, hyper reads the rest of a dropped body if it has arrived, and otherwise decides to close the connection. After
-        // the response, those bytes would count as the next request line, and the response could not announce the closing.
-        if this.activity.body_dropped.is_set() {
-            this.activity.body_dropped.set(false);
+        // the response, those bytes would count as the next request line, and the response would lack `Connection: close`.
+        if this.activity.body_dropped.take() {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }

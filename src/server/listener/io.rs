@@ -228,6 +228,12 @@ impl AsyncRead for Watched {
             self.send_timeout(cx);
             return Poll::Ready(Ok(()));
         }
+        // A response that owned its request body has ended. The rest of that body would count as the next request line. If hyper
+        // needs it, this makes hyper close the connection.
+        if self.activity.is_waiting() && self.activity.body_dropped.take() {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         let before = buf.filled().len();
         ready!(self.read_filtered(cx, buf))?;
         let bytes = &mut buf.filled_mut()[before..];

@@ -1,8 +1,8 @@
 # syntax=docker/dockerfile:1
 # Builds and starts a single member:
 #
-#   docker build -t metcd:0.9.0 .
-#   docker run -d --name metcd -p 127.0.0.1:3379:3379 -v metcd-data:/data metcd:0.9.0
+#   docker build -t metcd:0.10.0 .
+#   docker run -d --name metcd -p 127.0.0.1:3379:3379 -v metcd-data:/data metcd:0.10.0
 #
 # packaging/docker.toml describes the settings for a cluster.
 # The image contains all storage engines. `--build-arg FEATURES=` omits RocksDB and shortens the build.

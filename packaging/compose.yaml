@@ -5,7 +5,7 @@
 name: metcd
 
 x-member: &member
-  image: metcd:0.9.0
+  image: metcd:0.10.0
   # In a public registry, this name could belong to anyone.
   pull_policy: never
   restart: unless-stopped

@@ -586,7 +586,7 @@ spec:
               app: metcd
       containers:
         - name: metcd
-          image: "metcd:0.9.0"
+          image: "metcd:0.10.0"
           imagePullPolicy: IfNotPresent
           command: [bash, /etc/metcd/member.sh, start]
           lifecycle:

@@ -68,4 +68,4 @@ browser_tools() {
 
 # The release from which this one is upgraded.
 # shellcheck disable=SC2034 # read by the scripts that include this file
-previous_release=5476724
+previous_release=4b00a72

@@ -78,24 +78,25 @@ async fn acts(options: &str) {
 }
 
 #[tokio::test]
-#[ignore = "release: a further run of the chart"]
+#[ignore = "release: a run of the chart"]
 async fn pods_heal_after_random_acts() {
     acts("--first volume-deleted,log-lost,fixed-value-changed-without-lookup --seed 5 --count 2").await;
 }
 
 #[tokio::test]
-#[ignore = "release: a further run of the chart"]
+#[ignore = "release: a run of the chart"]
 async fn reinstallation_without_the_first_volume_gives_one_cluster() {
     acts("--first reinstall-without-first-volume,reinstall-without-first-volume-and-claims --count 0").await;
 }
 
 #[tokio::test]
+#[ignore = "release: a run of the chart"]
 async fn released_chart_is_upgraded_and_its_backup_restored_into_a_new_installation() {
     acts("--chart --upgrade released --first helm-test,restore-into-new-installation --count 0").await;
 }
 
 #[tokio::test]
-#[ignore = "release: a further run of the chart"]
+#[ignore = "release: a run of the chart"]
 async fn chart_works_on_openshift_with_ipv6_and_client_certificates() {
     acts(
         "--chart --openshift --ipv6 --users --count 0 --first name-added,root-token-revoked,helm-test,scale-down-during-api-outage \

@@ -672,6 +672,7 @@ const OTHER: &[(&str, &str)] = &[
     ("history.retain_revisions", "7"),
     ("limits.max_value_bytes", "7"),
     ("limits.max_txn_ops", "7"),
+    ("limits.max_txn_range_ops", "7"),
     ("limits.max_request_bytes", "7KiB"),
     ("limits.max_range_delete", "7"),
     ("limits.max_stream", "7s"),

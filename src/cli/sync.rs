@@ -14,6 +14,7 @@ use std::time::Duration;
 use clap::Args;
 use metcd_client::{ClientError, KeyValue};
 use metcd_server::api::MAX_KEY_BYTES;
+use metcd_setup::config::MAX_VALUE_BYTES;
 
 use super::changes::batch::{Batch, BatchWriter, KeyResult, Write};
 use super::changes::compare::{Difference, State, compare};
@@ -182,14 +183,16 @@ impl Sync<'_> {
                     return Ok(Vec::new());
                 }
                 Attempt::Conflict => tokio::time::sleep(Duration::from_millis(rand::random_range(0..20 * attempt))).await,
-                Attempt::TooLarge(error) if error.code() == Some("value_too_large") => return Err(largest_value(&writes, &error)),
+                Attempt::TooLarge(excess) if excess.error.code() == Some("value_too_large") => {
+                    return Err(largest_value(&writes, &excess.error));
+                }
                 Attempt::TooLarge(_) if self.args.batches => self.write_batches(revision, writes).await?,
-                Attempt::TooLarge(error) => {
+                Attempt::TooLarge(excess) => {
                     return Err(CliError::Failed(format!(
-                        "{} changes and the comparisons of {} unchanged keys do not fit into one transaction, so nothing was written: {error}. \
-                         Raise the limit, or give up the atomicity with --batches",
+                        "{} changes and the comparisons of {} unchanged keys do not fit into one transaction, so nothing was written: {}",
                         writes.len(),
-                        self.report.unchanged
+                        self.report.unchanged,
+                        excess.with_advice("give up the atomicity with --batches")
                     )));
                 }
             }
@@ -267,7 +270,12 @@ impl Sync<'_> {
 fn largest_value(writes: &[Write<Effect>], why: &dyn std::fmt::Display) -> CliError {
     let largest = writes.iter().max_by_key(|write| write.change.value().map(|value| value.len()));
     let key = largest.map(|write| shortened(&write.key)).unwrap_or_default();
+    let bytes = largest.and_then(|write| write.change.value()).map_or(0, |value| value.len());
+    let alternative = match bytes as u64 <= MAX_VALUE_BYTES {
+        true => ", or raise limits.max_value_bytes",
+        false => "",
+    };
     CliError::Failed(format!(
-        "the value of {key} is too large, also for --batches: {why}. Shorten it, or raise limits.max_value_bytes"
+        "the value of {key} is too large, also for --batches: {why}. Shorten it{alternative}"
     ))
 }

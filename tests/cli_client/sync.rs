@@ -227,6 +227,36 @@ fn a_revert_above_a_limit_advises_a_complete_restore() {
 }
 
 #[test]
+fn a_revision_above_the_limit_of_a_page_ends_the_revert_and_the_log_with_their_remedies() {
+    let server = Server::start();
+    for key in 0..17 {
+        run(server.command().args(["put", &format!("app/{key}"), "-"]), &vec![b'x'; 2_000_000]).reports(0, &[]);
+    }
+    prepare(&server, &["del --prefix app/", "put app/later 1"]);
+    let deletion = revision(&server) - 1;
+    let log = line(&server, "log --prefix app/ --patch");
+    log.reports(1, &[&format!("before revision {deletion}"), "17 keys", "omit --patch"]);
+    assert_contains(&log.text(), &["app/later"]);
+    line(&server, &format!("log --prefix app/ --patch --since {deletion}")).reports(0, &[]);
+    line(&server, "log --prefix app/").reports(0, &[]);
+
+    let failed = line(&server, &format!("revert {deletion} --dry-run"));
+    failed.reports(1, &["too large for a revert"]);
+    let advice = failed.stderr.rsplit('`').nth(1).unwrap().replace("PREFIX", "app/");
+    run(as_printed(&advice, Path::new("/")).env("METCD_ENDPOINTS", &server.url), b"").reports(0, &[]);
+    assert_eq!(line(&server, "get app/16").text().trim_end().len(), 2_000_000);
+}
+
+#[test]
+fn a_higher_limit_is_advised_only_if_the_setting_can_have_it() {
+    let server = Server::start_with(&["--set=limits.max_txn_ops=128"]);
+    sync(&server, &numbered(300, "1"), &[]).reports(1, &["Raise the limit", "--batches"]);
+    let failed = sync(&server, &numbered(10_001, "1"), &[]);
+    failed.reports(1, &["No setting permits", "--batches"]);
+    assert_lacks(&failed.stderr, &["aise"]);
+}
+
+#[test]
 fn after_a_compaction_the_log_bounds_its_requests_and_the_diff_advises_a_retained_revision() {
     let server = Server::start();
     let port = server.url.rsplit(':').next().unwrap().parse().unwrap();

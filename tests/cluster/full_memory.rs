@@ -151,7 +151,11 @@ async fn start(members: u64, mebibytes: u64) -> Option<Limited> {
 }
 
 pub async fn start_as(setup: Setup, mebibytes: u64) -> Option<Limited> {
-    let mut cluster = Cluster::prepare(setup.steady().alone().set("limits.max_txn_ops=500")).await;
+    start_exactly(setup.set("limits.max_txn_ops=500"), mebibytes).await
+}
+
+async fn start_exactly(setup: Setup, mebibytes: u64) -> Option<Limited> {
+    let mut cluster = Cluster::prepare(setup.steady().alone()).await;
     let mut limits = Vec::new();
     for id in cluster.ids() {
         limits.push(Limit::set(&mut cluster, id, mebibytes)?);
@@ -170,6 +174,39 @@ pub fn run(cluster: &Cluster, args: &[&str]) -> std::process::Output {
 async fn compact(cluster: &Cluster) {
     let revision = cluster.get_json(1, "/v1/hash").await.unwrap()["revision"].take();
     assert_eq!(cluster.post(1, "/v1/compact", json!({"revision": revision})).await.0, 200);
+}
+
+/// The second burst has 1.2 GB of bodies. Its comparisons are false, so that the store stays empty.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bursts_of_400_large_transactions_fit_into_the_smallest_member_or_get_429() {
+    let Some(limited) = start_exactly(Setup::of(1), 512).await else {
+        return;
+    };
+    let cluster = &limited.cluster;
+    let puts = |count, value: String| Vec::from_iter((0..count).map(|key: u32| json!({"put": {"key": key.to_string(), "value": value}})));
+    let never = json!([{"key": "a", "target": "version", "op": "=", "value": 1}]);
+    for txn in [
+        json!({"then": puts(10_000, String::new())}),
+        json!({"compare": never, "then": puts(3, noise(1_000_000))}),
+    ] {
+        let body = bytes::Bytes::from(txn.to_string());
+        let send = async |_| {
+            // The last ones wait for their turn until this timeout.
+            let request = cluster.http.post(format!("{}/v1/txn?timeout=20s", cluster.url(1)));
+            request
+                .timeout(SOON)
+                .body(body.clone())
+                .send()
+                .await
+                .map(|response| response.status().as_u16())
+        };
+        // A client can lose the rejection of a body that it is still sending.
+        let statuses = Vec::from_iter(join_all((0..400).map(send)).await.into_iter().flatten());
+        // A turn can come just before the timeout.
+        assert!(statuses.iter().all(|status| [200, 429, 503, 504].contains(status)), "{statuses:?}");
+        assert!(statuses.contains(&200), "{statuses:?}");
+        assert!(cluster.put(1, "bystander", "1").await.unwrap().is_success());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

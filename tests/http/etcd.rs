@@ -10,7 +10,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage};
 
 use super::support::{Server, TIMEOUT, wait_until};
 
-fn descriptors() -> DescriptorPool {
+pub fn descriptors() -> DescriptorPool {
     DescriptorPool::decode(&include_bytes!("../../src/storage/etcd_proto/descriptors.bin")[..]).unwrap()
 }
 

@@ -96,11 +96,17 @@ impl Server {
 
     /// Starts a server and waits until `probe` returns 200.
     pub fn start_until(probe: &str, settings: &[&str]) -> Server {
+        Server::start_in(&[], probe, settings)
+    }
+
+    /// Like [`start_until`](Self::start_until), with environment variables.
+    pub fn start_in(variables: &[(&str, &str)], probe: &str, settings: &[&str]) -> Server {
         let data = tempfile::tempdir().unwrap();
         let ports @ [port, _] = free_ports();
         let [client, peer] = ports.map(|port| format!("127.0.0.1:{port}"));
         let mut command = Command::new(metcd_path());
         command
+            .envs(variables.iter().copied())
             .arg("serve")
             .arg("--data-dir")
             .arg(data.path().join("d"))

@@ -8,7 +8,7 @@ use metcd_core::state::StateReader;
 use metcd_core::state::command::{Body, Compact, KeySpan, Stamp};
 use metcd_core::state::folders::FolderQuery;
 use metcd_core::state::history::{HistoryQuery, PastChange};
-use metcd_core::state::reader::RangeQuery;
+use metcd_core::state::reader::{RangeQuery, ReadError};
 use proptest::prelude::*;
 
 use crate::observed::ObservedStore;
@@ -188,7 +188,9 @@ fn change_reports_the_wall_clock_time_of_its_entry() {
         before: None,
         limit: 9,
         want_prev: false,
+        keys_only: false,
         max_bytes: 1 << 20,
+        max_value_bytes: u64::MAX,
     };
     let times: Vec<_> = node
         .reader()
@@ -199,4 +201,43 @@ fn change_reports_the_wall_clock_time_of_its_entry() {
         .map(|past| past.time_ms)
         .collect();
     assert_eq!(times, [Some(day_ms), None]);
+}
+
+#[test]
+fn a_page_ends_before_a_revision_that_exceeds_a_limit_and_loads_none_of_its_values() {
+    let mut node = Node::new();
+    (0..8).for_each(|key| drop(node.put(&[1, key], &[key; 1000])));
+    node.run(delete_prefix(&[1]));
+    node.put(b"later", &[0; 9000]);
+    let (mut reader, deletion) = (node.reader().clone(), node.reader().revision() - 1);
+    let mut query = history_query(KeySpan::prefix(b""), 10, 1 << 20);
+    query.max_value_bytes = 7999;
+    let page = reader.history(&query).unwrap();
+    assert_eq!(
+        (page.changes.len(), page.next),
+        (1, Some(deletion + 1)),
+        "a single key has no limit"
+    );
+
+    query.before = page.next;
+    let before = reader.records_read();
+    assert!(matches!(reader.history(&query), Err(ReadError::RevisionTooLarge { revision, .. }) if revision == deletion));
+    // The rows of nine revisions, and the index records of the previous versions.
+    assert_eq!(reader.records_read() - before, 16 + 8);
+
+    query.max_value_bytes = 8000;
+    assert_eq!(reader.history(&query).unwrap().changes.len(), 9);
+    let mut bytes = 0;
+    let postponed = reader.history_if(&query, &mut |needed| {
+        bytes = needed;
+        false
+    });
+    assert!(postponed.unwrap().changes.is_empty() && bytes > 16_000, "{bytes}");
+
+    // Without the memory for a revision, no part of it is returned.
+    query.keys_only = true;
+    for (want_prev, max_bytes) in [(false, 2000), (true, 5000)] {
+        (query.want_prev, reader.max_selected_bytes) = (want_prev, max_bytes);
+        assert!(matches!(reader.history(&query), Err(ReadError::State(_))));
+    }
 }

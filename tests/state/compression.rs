@@ -46,6 +46,8 @@ fn batches_are_limited_by_the_original_size() {
             limit: 100,
             max_bytes: 2 * MIB,
             want_prev: false,
+            keys_only: false,
+            max_value_bytes: u64::MAX,
         };
         assert_eq!(node.reader().history(&query).unwrap().changes.len(), 2);
     }

@@ -327,7 +327,9 @@ pub fn history_query(span: KeySpan, limit: usize, max_bytes: usize) -> HistoryQu
         before: None,
         limit,
         want_prev: true,
+        keys_only: false,
         max_bytes,
+        max_value_bytes: u64::MAX,
     }
 }
 

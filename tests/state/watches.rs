@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use metcd_core::state::StateError;
 use metcd_core::state::command::{Body, Compact, KeySpan, RevisionJump};
+use metcd_core::state::history::HistoryQuery;
 use metcd_core::state::outcome::Success;
 use metcd_core::state::reader::{RangeQuery, ReadError};
 use metcd_core::state::watch::{Changes, EventKind, PrevValues, WatchFilter, WatchMark, Watcher};
@@ -566,7 +567,7 @@ fn previous_values_count_toward_a_batch_or_page_and_can_be_omitted() {
 
     let mut expected = page.changes[0].change.events[0].clone();
     expected.prev.as_mut().unwrap().value.clear();
-    let page = reader.history_with(&query, PrevValues::Omitted).unwrap();
+    let page = reader.history(&HistoryQuery { keys_only: true, ..query }).unwrap();
     assert_eq!((page.changes.len(), &page.changes[0].change.events[0]), (8, &expected));
     let mut watcher = reader.watch(everything(true), after).unwrap().with_prev_values(PrevValues::Omitted);
     assert_eq!(drain(&mut watcher)[7].events[0], expected);

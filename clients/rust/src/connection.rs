@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -26,7 +26,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Idle timeout of pooled connections. Shorter than the server's timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limit for buffered responses. A page contains at most 16 MiB of data, and JSON escaping can expand it sixfold.
-const MAX_ANSWER_BYTES: usize = 128 << 20;
+pub(super) const MAX_ANSWER_BYTES: usize = 128 << 20;
 
 type Pool = legacy::Client<WithSockets, Full<Bytes>>;
 
@@ -46,6 +46,8 @@ pub(super) enum Failure {
     NotConnected(String),
     /// The request may have been sent, but no complete response arrived.
     Broken(String),
+    /// The response exceeds [`MAX_ANSWER_BYTES`].
+    TooLarge,
     /// The request could not be built, which indicates a bug in the caller.
     Malformed(String),
 }
@@ -120,6 +122,7 @@ fn new_pool(trust: &Trust) -> Arc<Pool> {
 pub(super) async fn read_whole(body: Incoming) -> Result<Bytes, Failure> {
     match Limited::new(body, MAX_ANSWER_BYTES).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => Err(Failure::TooLarge),
         Err(error) => Err(Failure::Broken(error.to_string())),
     }
 }

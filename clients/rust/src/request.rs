@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
-use super::connection::{Failure, read_whole};
+use super::connection::{Failure, MAX_ANSWER_BYTES, read_whole};
 use super::credentials::{Credentials, late};
 use super::encode::{Target, millis};
 use super::error::{ClientError, Outcome, Problem};
@@ -328,6 +328,17 @@ impl Client {
                 ..AttemptError::fatal(ClientError::Invalid(cause))
             },
             Failure::Malformed(cause) => AttemptError::fatal(ClientError::Invalid(cause)),
+            // Each member would build the same response.
+            Failure::TooLarge => {
+                let detail = format!(
+                    "the response exceeds {} MiB: select fewer keys, or omit the values",
+                    MAX_ANSWER_BYTES >> 20
+                );
+                AttemptError {
+                    harmless: !call.is_mutation(),
+                    ..AttemptError::fatal(ClientError::rejection(200, "response_too_large", detail))
+                }
+            }
             Failure::Broken(cause) => AttemptError::in_doubt(ClientError::Lost {
                 endpoint: self.endpoints.url(endpoint).to_owned(),
                 cause,

@@ -24,6 +24,8 @@ enum Step {
     Hang,
     /// Responds to the first request that hangs, instead of this one.
     AnswerFirst,
+    /// Sends a body until the client closes the connection.
+    Endless,
 }
 
 const CLUSTER: &str = "metcd-cluster: a\r\n";
@@ -69,6 +71,11 @@ impl Scripted {
                             break;
                         }
                         Some(Step::AnswerFirst) => answer(&mut hanging[0], 201, "metcd-revision: 3\r\n", "").await,
+                        Some(Step::Endless) => {
+                            stream.write_all(b"HTTP/1.1 200 x\r\nmetcd-member: 1\r\n\r\n").await.unwrap();
+                            let _ = tokio::io::copy(&mut tokio::io::repeat(b' '), &mut stream).await;
+                            break;
+                        }
                         Some(Step::Drop) | None => break,
                     }
                 }
@@ -162,6 +169,16 @@ async fn client_fails_over_and_keeps_the_working_endpoint() {
     assert_eq!(client.put(b"a", "1").await.unwrap().revision, 7);
     assert_eq!(client.put(b"a", "1").await.unwrap().revision, 7);
     assert_eq!((busy.requests().len(), good.requests().len()), (1, 2));
+}
+
+#[tokio::test]
+async fn a_response_that_is_too_large_is_not_requested_again() {
+    let (first, second) = (Scripted::new(&[Step::Endless]).await, Scripted::new(&[Step::Endless]).await);
+    let client = client(&[&first.url, &second.url]);
+    let error = client.history(&Range::prefix("a"), &Default::default()).await.unwrap_err();
+    assert_eq!((error.code(), error.outcome()), (Some("response_too_large"), Outcome::NotApplied));
+    assert_eq!((first.requests().len(), second.requests().len()), (1, 0));
+    assert_eq!(client.put(b"a", "1").await.unwrap_err().outcome(), Outcome::Unknown);
 }
 
 /// A server can report arbitrary client URLs for other members.

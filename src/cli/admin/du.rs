@@ -105,7 +105,11 @@ pub(crate) async fn run(session: &Session, args: &DuArgs) -> Result<(), CliError
     row(&usage.total, "(total)".to_owned());
     table.print()?;
     if usage.omitted > 0 {
-        output::warn(&format!("smaller entries omitted: {}. Raise --limit to see more", usage.omitted));
+        let remedy = match usage.entries.len() as u64 >= UsageQuery::MAX_LIMIT {
+            true => "Use a longer prefix",
+            false => "Raise --limit",
+        };
+        output::warn(&format!("smaller entries omitted: {}. {remedy} to see more", usage.omitted));
     }
     Ok(())
 }

@@ -98,7 +98,11 @@ pub(crate) async fn run(session: &Session, args: &TopArgs) -> Result<(), CliErro
     }
     print_tables(&top, tops.len())?;
     if is_shortened {
-        output::warn("note: entries with less load are omitted: raise --limit to see them");
+        let remedy = match args.limit < UsageQuery::MAX_LIMIT {
+            true => "raise --limit",
+            false => "use a longer prefix",
+        };
+        output::warn(&format!("note: entries with less load are omitted: {remedy} to see them"));
     }
     Ok(())
 }

@@ -6,6 +6,7 @@
 use metcd_client::{ClientError, KeyValue, Outcome, Range};
 use metcd_core::state::command::KeySpan;
 use metcd_server::api::MAX_KEY_BYTES;
+use metcd_setup::config::{MAX_REQUEST_BYTES, MAX_TXN_OPS};
 
 use super::batch::{Write, is_too_large};
 use super::show::Effect;
@@ -14,8 +15,6 @@ use super::wire::{Comparison, Field, Operation, Txn, comparison};
 use crate::cli::CliError;
 use crate::cli::client::Session;
 
-/// The highest value of `limits.max_txn_ops`, except with etcd's flags.
-const MAX_COMPARISONS: usize = 10_000;
 /// The shape of a nested guard. The lists on one path share `limits.max_txn_ops`, and 100,000 comparisons take 56 of it.
 const LEAF_COMPARISONS: usize = 32;
 const BRANCHES: usize = 4;
@@ -26,13 +25,30 @@ pub(in crate::cli) enum Attempt {
     },
     Conflict,
     /// The transaction exceeds a limit, and is not applied.
-    TooLarge(ClientError),
+    TooLarge(Excess),
+}
+
+/// The rejection of a transaction that exceeds a limit.
+pub(in crate::cli) struct Excess {
+    pub(in crate::cli) error: ClientError,
+    /// The transaction is within the maximum of each setting.
+    can_fit: bool,
+}
+
+impl Excess {
+    /// Returns the error, followed by the advice to raise the limit if that is possible, and by an alternative.
+    pub(in crate::cli) fn with_advice(&self, alternative: &str) -> String {
+        match self.can_fit {
+            true => format!("{}. Raise the limit, or {alternative}", self.error),
+            false => format!("{}. No setting permits such a transaction, so {alternative}", self.error),
+        }
+    }
 }
 
 /// Applies the writes if all comparisons are true.
 pub(in crate::cli) async fn apply(session: &Session, compare: &[Comparison<'_>], writes: &[Write<Effect>]) -> Result<Attempt, CliError> {
     let txn = txn_of(writes.iter().filter_map(Write::operation));
-    send(session, Txn { compare, ..txn }).await
+    send(session, Txn { compare, ..txn }, compare.len().max(writes.len())).await
 }
 
 fn txn_of<'a>(operations: impl IntoIterator<Item = Operation<'a>>) -> Txn<'a> {
@@ -42,9 +58,11 @@ fn txn_of<'a>(operations: impl IntoIterator<Item = Operation<'a>>) -> Txn<'a> {
     }
 }
 
-/// The idempotency key of the transaction makes a retry return the first result.
-async fn send(session: &Session, txn: Txn<'_>) -> Result<Attempt, CliError> {
-    let error = match session.client.txn_text(txn.text()?).await {
+/// The idempotency key of the transaction makes a retry return the first result. `needed_ops` is its part of `limits.max_txn_ops`.
+async fn send(session: &Session, txn: Txn<'_>, needed_ops: usize) -> Result<Attempt, CliError> {
+    let text = txn.text()?;
+    let can_fit = needed_ops as u64 <= MAX_TXN_OPS && text.len() as u64 <= MAX_REQUEST_BYTES;
+    let error = match session.client.txn_text(text).await {
         Ok(response) => match (response["succeeded"].as_bool(), response["revision"].as_u64()) {
             (Some(true), Some(revision)) => return Ok(Attempt::Applied { revision }),
             (Some(false), _) => return Ok(Attempt::Conflict),
@@ -54,7 +72,7 @@ async fn send(session: &Session, txn: Txn<'_>) -> Result<Attempt, CliError> {
         Err(error) => error,
     };
     if error.outcome() == Outcome::NotApplied && (is_too_large(&error) || error.code() == Some("invalid_request")) {
-        return Ok(Attempt::TooLarge(error));
+        return Ok(Attempt::TooLarge(Excess { error, can_fit }));
     }
     Err(Shortfall::of_error(session, &error).map_or_else(|| error.into(), CliError::from))
 }
@@ -110,7 +128,7 @@ impl PrefixGuard {
         guard.extend(self.leased.iter().map(|key| comparison(key, "lease", ">", 0)));
         guard.extend(self.unchanged.iter().map(|key| comparison(key, "version", ">", 0)));
         // A flat guard leaves the whole limit to the writes.
-        if guard.len() <= MAX_COMPARISONS {
+        if guard.len() as u64 <= MAX_TXN_OPS {
             match apply(session, &guard, writes).await? {
                 Attempt::TooLarge(_) if guard.len() > LEAF_COMPARISONS => {}
                 attempt @ (Attempt::Applied { .. } | Attempt::Conflict | Attempt::TooLarge(_)) => return Ok(attempt),
@@ -118,8 +136,8 @@ impl PrefixGuard {
         }
         let readable_key = [prefix, b"0"].concat();
         // As siblings, the guard and the writes do not share the limit.
-        let writes = Operation::Txn(txn_of(writes.iter().filter_map(Write::operation)));
-        send(session, txn_of([nest(&guard, &readable_key), writes])).await
+        let nested_writes = Operation::Txn(txn_of(writes.iter().filter_map(Write::operation)));
+        send(session, txn_of([nest(&guard, &readable_key), nested_writes]), writes.len() + 2).await
     }
 
     /// Returns a comparison for each range between the keys with a lease.

@@ -473,6 +473,11 @@ fn transactions_have_the_limit_of_etcd_unless_a_flag_or_a_variable_sets_it() {
     assert_eq!(limit("--name=a", &[]), 128);
     assert_eq!(limit("--name=a", &variable), 500);
     assert_eq!(limit("--max-txn-ops=7", &variable), 7);
+    let of_ranges = |line| try_load(line, &[]).unwrap().0.config.limits.max_txn_range_ops;
+    assert_eq!(
+        ["--name=a", "--max-txn-ops=7", "--max-txn-ops=16384"].map(of_ranges),
+        [128, 128, 16_384]
+    );
 }
 
 #[test]

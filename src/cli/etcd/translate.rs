@@ -624,6 +624,10 @@ impl<'a> Translation<'a> {
         );
         let operations = input.number("max-txn-ops").unwrap_or(DEFAULT_TXN_OPS);
         self.set("max-txn-ops", "limits.max_txn_ops", operations.min(u32::MAX.into()));
+        // Unlike etcd's limit, this one is a total of the nested transactions, so a low value must not lower it.
+        if operations > DEFAULT_TXN_OPS {
+            self.set("max-txn-ops", "limits.max_txn_range_ops", operations.min(u32::MAX.into()));
+        }
         if let Some(requested) = input.number("max-request-bytes") {
             let bytes = requested.min(config::MAX_VALUE_BYTES as i64);
             if bytes < requested {

@@ -165,8 +165,15 @@ pub(crate) async fn run(session: &Session, args: &LogArgs) -> Result<(), CliErro
         // 1000 is the maximum page size of the server.
         options.limit = Some(if args.user.is_some() { 1000 } else { found.left().min(1000) });
         let page = match &keys {
-            Keys::One(typed) => session.client.key_history(key(typed)?, &options).await?,
-            Keys::Prefix(typed) => session.client.history(&Range::prefix(bytes(typed)), &options).await?,
+            Keys::One(typed) => session.client.key_history(key(typed)?, &options).await,
+            Keys::Prefix(typed) => session.client.history(&Range::prefix(bytes(typed)), &options).await,
+        };
+        let page = match page {
+            Err(error) if error.code() == Some("revision_too_large") => {
+                bar.finish_and_clear();
+                return end_at_large_revision(session, found, &keys, options, error).await;
+            }
+            page => page?,
         };
         let last = page.changes.last().map(|change| change.revision);
         page.changes.into_iter().for_each(|change| {
@@ -200,6 +207,36 @@ pub(crate) async fn run(session: &Session, args: &LogArgs) -> Result<(), CliErro
         output::warn(&format!("note: {note}"));
     }
     Ok(())
+}
+
+/// Shows the changes after a revision whose values exceed a page. That is an error, unless --since excludes the revision.
+async fn end_at_large_revision(
+    session: &Session,
+    mut found: Selection<'_>,
+    keys: &Keys<'_>,
+    options: HistoryOptions,
+    error: ClientError,
+) -> Result<(), CliError> {
+    let (Keys::One(prefix) | Keys::Prefix(prefix)) = keys;
+    let options = HistoryOptions {
+        before: options.before,
+        ..one_change()
+    };
+    let page = session.client.history(&Range::prefix(bytes(prefix)), &options).await?;
+    let Some(large) = page.changes.into_iter().next() else {
+        return Err(error.into());
+    };
+    let (revision, count, shown) = (large.revision, large.events.len(), found.changes.len());
+    found.add(large);
+    found.changes.truncate(shown);
+    show(session, found.changes, None, found.args.patch)?;
+    if found.has_reached_since {
+        return Ok(());
+    }
+    let remedy = if found.args.patch { "omit --patch, or " } else { "" };
+    Err(CliError::Failed(format!(
+        "the log ends before revision {revision}, because the values of its {count} keys are too large to show: {remedy}use a longer prefix"
+    )))
 }
 
 fn print_patch(Event { kind, kv, prev }: &Event) -> Result<(), CliError> {

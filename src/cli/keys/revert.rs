@@ -67,13 +67,9 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
                     "a key has changed since revision {revision}, so nothing was written"
                 )));
             }
-            Attempt::TooLarge(error) => {
-                return Err(CliError::Failed(format!(
-                    "the revert does not fit into one transaction: {error}. Raise the limit, or use \
-                     `metcd{} restore --revision {} --delete-new --prefix PREFIX`, which also undoes all later changes of that prefix",
-                    session.flags,
-                    revision - 1
-                )));
+            Attempt::TooLarge(excess) => {
+                let cause = excess.with_advice(&restore_advice(&session, revision));
+                return Err(CliError::Failed(format!("the revert does not fit into one transaction: {cause}")));
             }
         }
     }
@@ -88,6 +84,14 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
             "{count} keys are not reverted: the message above names the keys and the remedy"
         ))),
     }
+}
+
+fn restore_advice(session: &Session, revision: u64) -> String {
+    format!(
+        "use `metcd{} restore --revision {} --delete-new --prefix PREFIX`, which also undoes all later changes of that prefix",
+        session.flags,
+        revision - 1
+    )
 }
 
 /// Reads all keys of a revision. Also returns the readable ranges that contain them.
@@ -105,6 +109,12 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
             Err(error) if error.code() == Some("permission_denied") && !is_restricted => {
                 (ranges, is_restricted) = (readable_ranges(session).await?, true);
                 continue;
+            }
+            Err(error) if matches!(error.code(), Some("revision_too_large" | "response_too_large" | "quota_exceeded")) => {
+                return Err(CliError::Failed(format!(
+                    "revision {revision} is too large for a revert, so nothing was written: {}",
+                    restore_advice(session, revision)
+                )));
             }
             page => page?.changes,
         };
@@ -162,12 +172,12 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
 }
 
 fn not_covered(revision: u64, error: ClientError) -> CliError {
-    let cause = match error.code() {
-        Some("compacted") => format!("the state before it is only in backups: {error}"),
-        Some("unknown_parameter") => "with members before 0.9.0, the user needs read permission for all keys".to_owned(),
-        _ => return error.into(),
-    };
-    CliError::Failed(format!("cannot revert revision {revision}: {cause}"))
+    if error.code() != Some("compacted") {
+        return error.into();
+    }
+    CliError::Failed(format!(
+        "cannot revert revision {revision}: the state before it is only in backups: {error}"
+    ))
 }
 
 /// Fails if one of the keys has changed after the revision. Only the history shows a key that was created and deleted again.

@@ -1,7 +1,7 @@
-//! A store that records whether its engine has failed a read. All readers outside apply use it.
+//! A store that counts the records that are read, and records whether its engine has failed a read.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::{KeyRange, KvStore, Order, StoreError, Table, Visitor, WriteBatch};
 
@@ -28,6 +28,7 @@ impl StoreError {
 pub(crate) struct Monitored {
     store: Arc<dyn KvStore>,
     has_failed: AtomicBool,
+    records_read: AtomicU64,
 }
 
 impl Monitored {
@@ -35,7 +36,12 @@ impl Monitored {
         Monitored {
             store,
             has_failed: AtomicBool::new(false),
+            records_read: AtomicU64::new(0),
         }
+    }
+
+    pub(crate) fn records_read(&self) -> u64 {
+        self.records_read.load(Ordering::Relaxed)
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -59,15 +65,23 @@ impl Monitored {
 
 impl KvStore for Monitored {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError> {
+        self.records_read.fetch_add(1, Ordering::Relaxed);
         self.store.get(table, key).inspect_err(|error| self.note(error))
     }
 
     fn get_rows(&self, keys: &[&[u8]]) -> Result<Vec<Option<Arc<[u8]>>>, StoreError> {
+        self.records_read.fetch_add(keys.len() as u64, Ordering::Relaxed);
         self.store.get_rows(keys).inspect_err(|error| self.note(error))
     }
 
     fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {
-        self.store.scan(table, range, order, visit).inspect_err(|error| self.note(error))
+        let mut records = 0;
+        let scanned = self.store.scan(table, range, order, &mut |key, record| {
+            records += 1;
+            visit(key, record)
+        });
+        self.records_read.fetch_add(records, Ordering::Relaxed);
+        scanned.inspect_err(|error| self.note(error))
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {

@@ -46,6 +46,10 @@ pub enum Shortage {
     StoreInMemory { mebibytes: u64 },
     /// The memory for a sorted or filtered list.
     List,
+    /// The memory for one revision of the history.
+    History,
+    /// The memory for a list of leases, or for the keys of one.
+    Leases,
     /// The memory for the keys that a transaction selects.
     Selection,
     /// The memory for a deletion.
@@ -63,7 +67,10 @@ pub enum Shortage {
 impl Shortage {
     /// Returns whether only this request exceeds the free memory, so that others still succeed.
     pub fn is_of_request(&self) -> bool {
-        matches!(self, Self::List | Self::Selection | Self::Deletion | Self::DeletionInMemory { .. })
+        matches!(
+            self,
+            Self::List | Self::History | Self::Leases | Self::Selection | Self::Deletion | Self::DeletionInMemory { .. }
+        )
     }
 
     /// Returns whether the member rejects all writes that need space.
@@ -76,7 +83,13 @@ impl Shortage {
             Self::Prefix { .. } => "prefix_quota",
             Self::Store { .. } => "store",
             Self::Disk { .. } | Self::DiskForCopy { .. } | Self::DiskSize { .. } => "disk",
-            Self::StoreInMemory { .. } | Self::List | Self::Selection | Self::Deletion | Self::DeletionInMemory { .. } => "memory",
+            Self::StoreInMemory { .. }
+            | Self::List
+            | Self::History
+            | Self::Leases
+            | Self::Selection
+            | Self::Deletion
+            | Self::DeletionInMemory { .. } => "memory",
         }
     }
 
@@ -90,6 +103,8 @@ impl Shortage {
                 format!("the store has filled this member's {mebibytes} MiB of memory before it reached limits.max_store_bytes")
             }
             Self::List => format!("{NO_MEMORY} the sorted or filtered list or transaction"),
+            Self::History => format!("{NO_MEMORY} the changes of one revision"),
+            Self::Leases => format!("{NO_MEMORY} the list of leases or of their keys"),
             Self::Selection => format!("{NO_MEMORY} the keys that the transaction selects"),
             Self::Deletion => format!("{NO_MEMORY} the deletion"),
             Self::DeletionInMemory { .. } => format!("{NO_MEMORY} the deletion, because deleted keys need memory until their compaction"),
@@ -107,6 +122,8 @@ impl Shortage {
             Self::Store { .. } => format!("raise the limit, or {shrink_store}"),
             Self::StoreInMemory { .. } => format!("{shrink_store}, or add memory"),
             Self::List => "select a smaller range, or use a plain list".to_owned(),
+            Self::History => "select a smaller range, or add memory".to_owned(),
+            Self::Leases => "list the keys instead, which name their leases, or add memory".to_owned(),
             Self::Selection => "set a lower limit, narrow the range, or add memory".to_owned(),
             Self::Deletion => format!("{in_batches}, or add memory"),
             Self::DeletionInMemory { revision } => {
@@ -127,7 +144,13 @@ impl Shortage {
             Self::Store { .. } => "restart each member with a higher limits.max_store_bytes",
             Self::Disk { .. } | Self::DiskForCopy { .. } => "free disk space or enlarge the disk",
             Self::DiskSize { .. } => "lower or unset limits.min_free_disk",
-            Self::StoreInMemory { .. } | Self::List | Self::Selection | Self::Deletion | Self::DeletionInMemory { .. } => "add memory",
+            Self::StoreInMemory { .. }
+            | Self::List
+            | Self::History
+            | Self::Leases
+            | Self::Selection
+            | Self::Deletion
+            | Self::DeletionInMemory { .. } => "add memory",
         };
         remedy.to_owned()
     }

@@ -56,6 +56,9 @@ pub enum ReadError {
         /// The current revision.
         current: u64,
     },
+    /// The values of one revision exceed the limit of a page of the history (400).
+    #[error("revision {revision} has more than {max_value_bytes} bytes of values")]
+    RevisionTooLarge { revision: u64, max_value_bytes: u64 },
     /// A local failure.
     #[error(transparent)]
     State(#[from] StateError),

@@ -116,9 +116,9 @@ impl State {
         let garbage = Cursor::load(&*store)?;
         let hash_report = Due::load(&*store)?;
         let counts = Counts::load(&*store, &core.meta)?;
-        let shared = Arc::new(StateShared::new(store.clone(), counts, published(&mut core)));
+        let shared = Arc::new(StateShared::new(store, counts, published(&mut core)));
         Ok(State {
-            store,
+            store: shared.store.clone(),
             core,
             shared,
             garbage,

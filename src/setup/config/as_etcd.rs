@@ -126,7 +126,7 @@ pub(super) fn wider_kind(path: &str) -> Option<Kind> {
         "advertise.peer_url" => Kind::Text(peer_url),
         "cluster.members" => Kind::Members(peer_url),
         "cluster.join_peers" => Kind::TextList(peer_url),
-        "limits.max_txn_ops" => Kind::Integer(0, u32::MAX.into()),
+        "limits.max_txn_ops" | "limits.max_txn_range_ops" => Kind::Integer(0, u32::MAX.into()),
         "limits.max_range_delete" | "limits.max_watchers" => Kind::Integer(1, MAX_COUNT),
         "etcd.max_request_bytes" => Kind::Size(0, MAX_VALUE_BYTES),
         _ => return None,

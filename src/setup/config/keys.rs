@@ -106,6 +106,8 @@ macro_rules! configuration {
 
 /// Upper bound of `limits.max_value_bytes`.
 pub const MAX_VALUE_BYTES: u64 = 32 * MIB;
+/// Upper bound of `limits.max_txn_ops`, except with etcd's flags.
+pub const MAX_TXN_OPS: u64 = 10_000;
 /// Upper bound of `limits.max_request_bytes`.
 pub const MAX_REQUEST_BYTES: u64 = 64 * MIB;
 /// Sanity limit for keys without a natural upper bound.
@@ -241,7 +243,11 @@ configuration! {
         /// Maximum number of comparisons, and of operations per branch, in a transaction. Two derived limits also apply: the size of the
         /// read results (16 MiB, or the request or value limit if larger) and the number of keys in the ranges (1000000, or
         /// `max_range_delete` if larger). A transaction that exceeds a limit fails with 400 and changes nothing.
-        max_txn_ops: usize, default 10000, Integer(1, 10_000);
+        max_txn_ops: usize, default 10000, Integer(1, MAX_TXN_OPS);
+        /// Maximum number of gets and deletes of ranges in a transaction that writes, including nested transactions. Other writes wait
+        /// while they run. Puts that keep their value count too. The same number of its comparisons can overlap in their ranges, or
+        /// compare values with `<` or `>`.
+        max_txn_range_ops: usize, default 128, Integer(1, MAX_TXN_OPS);
         /// Maximum size of a JSON request body.
         max_request_bytes: u64, default "8MiB", Size(KIB, MAX_REQUEST_BYTES);
         /// Maximum number of keys that one DELETE of a prefix or range can remove, or all range deletes of one transaction. Other requests

@@ -21,8 +21,8 @@ const LOCAL: &str = "
     log.level log.format log.directory log.rotation log.keep_files log.access_log log.audit_keys";
 /// Keys of which the value on the member that receives a write decides for the cluster.
 const RECEIVER: &str = "
-    limits.max_value_bytes limits.max_txn_ops limits.max_request_bytes limits.max_range_delete limits.max_store_bytes
-    limits.max_leases_per_user etcd.max_request_bytes idempotency.max_entries auth.min_password auth.store_bcrypt
+    limits.max_value_bytes limits.max_txn_ops limits.max_txn_range_ops limits.max_request_bytes limits.max_range_delete
+    limits.max_store_bytes limits.max_leases_per_user etcd.max_request_bytes idempotency.max_entries auth.min_password auth.store_bcrypt
     cluster.replace_lost_members";
 /// Keys of which the value on the leader decides for the cluster.
 const LEADER: &str = "

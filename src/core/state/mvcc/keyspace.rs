@@ -23,6 +23,15 @@ pub(in crate::state) const STEP: usize = 1000;
 /// The memory of a selected key without its bytes, including the copies in the sort and in the listing.
 pub(in crate::state) const CHOSEN_KEY_BYTES: u64 = 350;
 
+/// Fails if a read needs more memory than it may use.
+pub(in crate::state) fn check_memory(bytes: u64, max_bytes: u64) -> Result<(), StoreError> {
+    if bytes > max_bytes {
+        let (what, source) = ("selecting keys".into(), std::io::ErrorKind::OutOfMemory.into());
+        return Err(StoreError::Io { what, source });
+    }
+    Ok(())
+}
+
 /// The newest version of a key that a batch has written.
 pub(in crate::state) struct Pending {
     pub(in crate::state) version: Version,
@@ -170,7 +179,7 @@ impl<'a> Keyspace<'a> {
             counts: Some(self.counts),
         };
         let hits = kv::collect(|visit| self.gaps.walk(index, span, is_descending, visit), from_store, self.pulse)?;
-        self.check_memory(hits.len() as u64 * CHOSEN_KEY_BYTES)?;
+        check_memory(hits.len() as u64 * CHOSEN_KEY_BYTES, self.max_bytes)?;
         let untouched = hits.into_iter().filter(|hit| !self.changed.contains_key(&hit.key[..]));
         let mut keys: Vec<(Bytes, Current)> = untouched
             .map(|Hit { key, version }| (Bytes::from(key), Current { version, row: None }))
@@ -180,14 +189,6 @@ impl<'a> Keyspace<'a> {
         keys.sort_unstable_by(|(a, _), (b, _)| if is_descending { b.cmp(a) } else { a.cmp(b) });
         keys.truncate(limit);
         Ok(keys)
-    }
-
-    fn check_memory(&self, bytes: u64) -> Result<(), StoreError> {
-        if bytes > self.max_bytes {
-            let (what, source) = ("selecting keys".into(), std::io::ErrorKind::OutOfMemory.into());
-            return Err(StoreError::Io { what, source });
-        }
-        Ok(())
     }
 
     /// Selects keys from `span`.
@@ -218,7 +219,7 @@ impl<'a> Keyspace<'a> {
             let known = keys.len();
             keys.extend(step.into_iter().filter(wanted));
             bytes += choice.memory_of(&keys[known..]);
-            self.check_memory(bytes)?;
+            check_memory(bytes, self.max_bytes)?;
             if is_last || keys.len() / 2 > choice.limit.max(STEP) {
                 self.sort(&mut keys, choice)?;
                 more |= keys.len() > choice.limit;

@@ -273,6 +273,22 @@ impl<'a> Row<'a> {
         }
     }
 
+    /// Returns the metadata of this row, without the digest of its value.
+    pub(in crate::state) fn version_at(&self, revision: u64, position: u32) -> Version {
+        if self.is_tombstone {
+            return Version::tombstone(revision, position);
+        }
+        Version {
+            revision,
+            position,
+            create_revision: self.create_revision,
+            version: self.version,
+            lease: self.lease,
+            value_len: self.value.original_len() as u64,
+            ..Version::default()
+        }
+    }
+
     /// Like [`decode`](Self::decode), but returns a corruption error.
     pub(in crate::state) fn checked(revision: u64, record: &'a [u8]) -> Result<Row<'a>, StateError> {
         Row::decode(revision, record).ok_or_else(|| StateError::Corrupt(format!("a row of revision {revision} cannot be decoded")))

@@ -98,6 +98,11 @@ impl Bounds {
         self.max_effort = self.max_keys.max(MIN_EFFORT);
     }
 
+    /// Returns the size of the key-values that were measured so far.
+    pub(in crate::state) fn response_bytes(&self) -> u64 {
+        self.bytes
+    }
+
     fn is_effort_limited(&self) -> bool {
         self.max_effort != u64::MAX
     }
@@ -141,6 +146,13 @@ impl Bounds {
             return Err(CommandError::ResponseTooLarge { max: self.max_bytes });
         }
         Ok(())
+    }
+}
+
+impl Compare {
+    /// Returns whether the comparison must load values of any size.
+    pub fn orders_values(&self) -> bool {
+        self.target() == CompareTarget::Value && matches!(self.op(), CompareOp::Less | CompareOp::Greater)
     }
 }
 
@@ -211,6 +223,8 @@ fn holds_for(keys: Keyspace<'_>, compare: &Compare, current: Option<&Current>) -
     let ordering = match compare.target() {
         CompareTarget::Value => match current {
             None => return Ok(false),
+            // A test for equality loads no more bytes than its request has.
+            Some(current) if !compare.orders_values() && current.version.value_len != compare.value.len() as u64 => Ordering::Less,
             Some(current) => keys.load(current)?.value.cmp(&compare.value),
         },
         CompareTarget::Version => number(|version| version.version),

@@ -127,7 +127,7 @@ impl StateReader {
         let mut walk = query.clone();
         walk.with_count = true;
         // A sort collects twice its limit before it discards keys.
-        let (mut max_keys, mut copies) = (2 * query.limit as u64, 0);
+        let (mut max_keys, mut copies) = ((query.limit as u64).saturating_mul(2), 0);
         if std::mem::replace(&mut walk.sort_by, SortBy::Key) == SortBy::Value {
             // Apply lists the whole range. The sort has each row, and can need a decompressed copy.
             (max_keys, copies) = (u64::MAX, 2);

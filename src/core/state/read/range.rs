@@ -5,11 +5,26 @@ use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy, Txn};
 use crate::state::log::outcome::{CommandError, KeyValue, Success, TxnResult};
 use crate::state::mvcc::gaps::Gaps;
-use crate::state::mvcc::keyspace::{Changed, Decompressed, Keyspace};
+use crate::state::mvcc::keyspace::{Changed, Decompressed, Keyspace, check_memory};
 use crate::state::mvcc::kv::Hit;
 use crate::state::mvcc::row::{key_value, share};
 use crate::state::mvcc::rows::rows_of;
 use crate::state::mvcc::txn::{self, Bounds, Puts, Stop};
+
+/// Like a page of a list, a response up to this size is also possible on a full member.
+const UNCHECKED_BYTES: u64 = 16 << 20;
+
+/// The revision and the result of a read-only transaction.
+pub type TxnRead = (u64, Result<Success, CommandError>);
+
+/// The next step of a read-only transaction.
+#[derive(Debug, Clone, Copy)]
+pub enum TxnStep {
+    /// Visits the keys of one operation.
+    Measure,
+    /// Loads the whole response.
+    Load { bytes: u64 },
+}
 
 /// Parameters of a range read.
 #[derive(Debug, Clone, PartialEq)]
@@ -100,14 +115,20 @@ impl StateReader {
     }
 
     /// Executes a read-only transaction. Returns the revision of the read and the result.
-    pub fn read_txn(&self, txn: &Txn) -> Result<(u64, Result<Success, CommandError>), ReadError> {
-        let pin = self.pin(None)?;
-        let result = self.read_txn_at(txn, pin.revision);
-        pin.check()?;
-        Ok((pin.revision, Stop::split(result)?))
+    pub fn read_txn(&self, txn: &Txn) -> Result<TxnRead, ReadError> {
+        let read = self.read_txn_if(txn, &mut |_| true)?;
+        read.ok_or_else(|| StateError::Corrupt("a transaction stopped without a reason".into()).into())
     }
 
-    fn read_txn_at(&self, txn: &Txn, at: u64) -> Result<Success, Stop> {
+    /// Like [`read_txn`](Self::read_txn), and asks `proceed` between its steps. Returns `None` if that returns `false`.
+    pub fn read_txn_if(&self, txn: &Txn, proceed: &mut dyn FnMut(TxnStep) -> bool) -> Result<Option<TxnRead>, ReadError> {
+        let pin = self.pin(None)?;
+        let result = self.read_txn_at(txn, pin.revision, proceed);
+        pin.check()?;
+        Ok(Stop::split(result)?.transpose().map(|result| (pin.revision, result)))
+    }
+
+    fn read_txn_at(&self, txn: &Txn, at: u64, proceed: &mut dyn FnMut(TxnStep) -> bool) -> Result<Option<Success>, Stop> {
         let nothing = Default::default();
         let keys = self.keys_at(at, &nothing);
         let mut bounds = Bounds::of(txn);
@@ -119,14 +140,26 @@ impl StateReader {
             Ok(pin) => pin,
             Err(ReadError::Compacted { compacted_revision }) => return Err(CommandError::Compacted { compacted_revision }.into()),
             Err(ReadError::FutureRevision { current, .. }) => return Err(CommandError::FutureRevision { current }.into()),
+            Err(ReadError::RevisionTooLarge { max_value_bytes: max, .. }) => return Err(CommandError::ResponseTooLarge { max }.into()),
             Err(ReadError::State(error)) => return Err(error.into()),
         };
-        txn::check_reads(keys, &operations, &Puts::of(&operations), &mut bounds)?;
+        let puts = Puts::of(&operations);
+        for operation in operations.chunks(1) {
+            if !proceed(TxnStep::Measure) {
+                return Ok(None);
+            }
+            txn::check_reads(keys, operation, &puts, &mut bounds)?;
+        }
+        let bytes = bounds.response_bytes();
+        check_memory(bytes, self.max_selected_bytes.max(UNCHECKED_BYTES)).map_err(StateError::from)?;
+        if !proceed(TxnStep::Load { bytes }) {
+            return Ok(None);
+        }
         let responses = txn::read(keys, &path)?;
-        Ok(Success::Txn(TxnResult {
+        Ok(Some(Success::Txn(TxnResult {
             succeeded: path.succeeded,
             responses,
-        }))
+        })))
     }
 
     pub(in crate::state) fn load(&self, hits: Vec<Hit>, keys_only: bool) -> Result<Vec<KeyValue>, ReadError> {

@@ -5,18 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::quota::dead_bytes_at;
-pub use super::range::{RangePage, RangeQuery};
+pub use super::range::{RangePage, RangeQuery, TxnRead, TxnStep};
 use crate::kv_store::Table;
 pub use crate::state::error::ReadError;
 use crate::state::log::LogPosition;
 use crate::state::log::auth_command::CallerId;
-use crate::state::log::command::{HashReport, MemberRecord};
+use crate::state::log::command::{HashReport, Idempotency, MemberRecord};
 use crate::state::log::outcome::KeyValue;
+use crate::state::mvcc::keyspace::check_memory;
 use crate::state::mvcc::kv::{self, AsOf};
 use crate::state::mvcc::row::{key_value, missing_row, share};
 pub use crate::state::shared::Pin;
 use crate::state::shared::StateShared;
 use crate::state::tables::divergence::Reports;
+pub use crate::state::tables::idempotency::IdempotencyLimit;
 use crate::state::tables::idempotency::{SessionWrite, own_key};
 pub use crate::state::tables::lease::LeaseInfo;
 use crate::state::watch::{WatchFilter, Watcher};
@@ -41,7 +43,7 @@ pub enum Admission {
 #[derive(Clone)]
 pub struct StateReader {
     pub(in crate::state) shared: Arc<StateShared>,
-    /// A sorted or filtered read of this handle fails if its keys need more memory.
+    /// A read of this handle that cannot be sent in chunks fails if it needs more memory.
     pub max_selected_bytes: u64,
 }
 
@@ -225,6 +227,25 @@ impl StateReader {
         Ok(leases.keys(id).cloned().collect())
     }
 
+    /// Returns the memory of the keys of a lease in a response. It stops counting above `max_bytes`.
+    pub fn memory_of_lease_keys(&self, id: u64, max_bytes: u64) -> u64 {
+        let leases = self.shared.with(|published| published.leases.clone());
+        let mut bytes = 0;
+        for key in leases.keys(id) {
+            // The buffer of the response grows by doubling.
+            bytes += 64 + 2 * key.len() as u64;
+            if bytes > max_bytes {
+                break;
+            }
+        }
+        bytes
+    }
+
+    /// Fails if a read of this handle cannot have this much memory.
+    pub fn check_memory(&self, bytes: u64) -> Result<(), ReadError> {
+        Ok(check_memory(bytes, self.max_selected_bytes)?)
+    }
+
     /// Counts the keys attached to a lease, up to `max`.
     pub fn count_lease_keys(&self, id: u64, max: usize) -> usize {
         let leases = self.shared.with(|published| published.leases.clone());
@@ -351,6 +372,12 @@ impl StateReader {
         session.is_some_and(|session| records(&session.key).iter().any(|record| session.has_result_in(record)))
     }
 
+    /// Returns the limit that has rejected a new record.
+    pub fn idempotency_limit(&self, wanted: &Idempotency) -> IdempotencyLimit {
+        let is_session = SessionWrite::parse(&wanted.key, self.feature_level()).is_some();
+        self.shared.with(|published| published.idempotency.limit_of(wanted, is_session))
+    }
+
     /// Number of client sessions.
     pub fn idempotency_sessions(&self) -> usize {
         self.shared.with(|published| published.idempotency.sessions)
@@ -381,6 +408,11 @@ impl StateReader {
     /// Returns the logical size of all history that was ever compacted.
     pub fn compacted_bytes(&self) -> u64 {
         self.shared.with(|published| published.meta.forgotten_bytes)
+    }
+
+    /// Returns the number of records that requests, apply and background work have read from the store.
+    pub fn records_read(&self) -> u64 {
+        self.shared.monitor.records_read()
     }
 
     /// Whether the engine has reported corruption or an I/O error to a reader.

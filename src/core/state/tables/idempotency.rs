@@ -102,6 +102,33 @@ pub(in crate::state) struct IdempotencyStats {
     pub(in crate::state) sessions: usize,
     /// Size of all keys and records.
     pub(in crate::state) bytes: u64,
+    /// The part of `bytes` that belongs to sessions.
+    session_bytes: u64,
+}
+
+/// The limit that rejects a new record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IdempotencyLimit {
+    Records(u64),
+    Bytes(u64),
+    /// The share of a user without permissions.
+    Share,
+}
+
+impl IdempotencyStats {
+    pub(in crate::state) fn limit_of(&self, wanted: &Idempotency, is_session: bool) -> IdempotencyLimit {
+        let (records, bytes, max_records) = match is_session {
+            true => (self.sessions, self.session_bytes, wanted.max_entries.max(MIN_SESSIONS)),
+            false => (self.records, self.bytes - self.session_bytes, wanted.max_entries),
+        };
+        if wanted.max_bytes != 0 && bytes >= wanted.max_bytes {
+            IdempotencyLimit::Bytes(wanted.max_bytes)
+        } else if records as u64 >= max_records {
+            IdempotencyLimit::Records(max_records)
+        } else {
+            IdempotencyLimit::Share
+        }
+    }
 }
 
 /// The number and the size of records.
@@ -367,6 +394,7 @@ impl IdempotencyTable {
             records: self.plain.total.records as usize,
             sessions: self.sessions.total.records as usize,
             bytes: self.plain.total.bytes + self.sessions.total.bytes,
+            session_bytes: self.sessions.total.bytes,
         }
     }
 

@@ -63,7 +63,10 @@ fn as_in_etcd(rejection: RequestError) -> Status {
         RequestError::State(CommandError::LeaseExists { .. }) => known(Code::FailedPrecondition, "lease already exists"),
         RequestError::State(CommandError::MemberNotFound { .. }) => known(Code::NotFound, "member not found"),
         RequestError::State(CommandError::Conflict { code, detail }) => conflict(code, &detail),
-        RequestError::TooManyOperations { .. } | RequestError::TxnTooDeep { .. } => invalid("too many operations in txn request"),
+        RequestError::TooManyOperations { .. }
+        | RequestError::TooManyRangeOperations { .. }
+        | RequestError::TooManyRangeComparisons { .. }
+        | RequestError::TxnTooDeep { .. } => invalid("too many operations in txn request"),
         RequestError::PutTwice { .. } | RequestError::PutAndDeleted { .. } => invalid("duplicate key given in txn request"),
         RequestError::State(CommandError::FutureRevision { .. }) => known(Code::OutOfRange, "mvcc: required revision is a future revision"),
         RequestError::State(CommandError::Compacted { .. }) => known(Code::OutOfRange, "mvcc: required revision has been compacted"),
@@ -99,6 +102,8 @@ fn as_in_etcd(rejection: RequestError) -> Status {
             | CommandError::AlreadyApplied
             | CommandError::Void,
         )
+        | RequestError::IdempotencyFull(_)
+        | RequestError::RevisionTooLarge { .. }
         | RequestError::Internal => Status::internal("etcdserver: an internal error; the member's log says more"),
     }
 }

@@ -56,6 +56,7 @@ pub(crate) async fn check_health(api: Option<&crate::api::Api>, headers: &Header
         max_bytes: MAX_OPEN_BYTES,
         gzip: is_gzip(headers).then(Gzip::default),
         stall_timeout: None,
+        upload: None,
     };
     let mut requests = message::decode_all(message::read(body, options));
     let Ok(Some(request)) = tokio::time::timeout(timeout, requests.next()).await else {
@@ -87,6 +88,7 @@ impl Etcd {
             max_bytes: handlers.max_message_bytes(name),
             gzip: is_gzip(&parts.headers).then(|| handlers.shared.gzip.clone()),
             stall_timeout: (!has_request_stream(name)).then_some(handlers.config.limits.header_timeout),
+            upload: (!has_request_stream(name)).then(|| handlers.api.upload()),
         };
         let messages = message::read(body, options);
         let mut authenticated = None;

@@ -11,8 +11,9 @@ mod stream;
 
 use std::collections::HashMap;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
@@ -28,7 +29,6 @@ use super::services::has_request_stream;
 use super::status::{Code, Status};
 use super::{Etcd, error};
 use crate::api::{Authenticated, Caller};
-use crate::listener::{ReadBodyError, read_body};
 
 const DESCRIPTORS: &[u8] = include_bytes!("../../../storage/etcd_proto/descriptors.bin");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -118,13 +118,23 @@ impl Etcd {
 
     async fn unary(&self, call: &RpcCall, head: Head<'_>, body: Body) -> Result<(Body, Option<Authenticated>), Status> {
         let (descriptor, max_bytes) = (call.request.clone(), call.max_bytes(self));
+        let mut upload = self.handlers.api.upload();
         // The body is read only after authentication.
         let message = async move {
-            let body = read_body(body, max_bytes).await.map_err(|error| match error {
-                ReadBodyError::TooLarge => error::invalid("request is too large"),
-                ReadBodyError::Broken(_) => Status::new(Code::Canceled, "the request body was aborted"),
-            })?;
-            codec::read(&descriptor, &body)
+            let too_large = || error::invalid("request is too large");
+            if body.size_hint().lower() > max_bytes as u64 {
+                return Err(too_large());
+            }
+            let (mut chunks, mut json) = (body.into_data_stream(), Vec::new());
+            while let Some(chunk) = chunks.next().await {
+                let chunk = chunk.map_err(|_| Status::new(Code::Canceled, "the request body was aborted"))?;
+                if json.len() + chunk.len() > max_bytes {
+                    return Err(too_large());
+                }
+                upload.grow_to(json.len() + chunk.len()).map_err(error::of)?;
+                json.extend_from_slice(&chunk);
+            }
+            upload.attach(codec::read(&descriptor, &Bytes::from(json))?).map_err(error::of)
         };
         let messages = futures_util::stream::once(message).boxed();
         let frame = match self.answer(&call.name, head, messages).await? {

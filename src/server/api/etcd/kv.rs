@@ -1,5 +1,6 @@
 //! The `KV` service.
 
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use metcd_storage::etcd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -9,10 +10,10 @@ use prost::Message;
 
 use super::call::RpcCall;
 use super::header::{pair, signed};
-use super::message::{LargeRange, ResponseFrames, Stream, encoded_len, frame, response_of};
+use super::message::{LargeRange, ResponseFrames, Stream, decode, encoded_len, frame, response_of};
 use super::status::Status;
 use super::write::{delete, put};
-use super::{Handlers, error, maintenance, range, txn};
+use super::{Handlers, error, lists, maintenance, range, txn};
 use crate::api::{Listed, RangePage, RangeQuery, RangeStream};
 
 /// The limit of the encoded key-values of a message. It leaves room for the other fields.
@@ -98,18 +99,22 @@ impl Handlers {
         Ok(messages.boxed())
     }
 
-    pub(super) async fn txn(&self, call: &RpcCall, request: TxnRequest) -> Result<TxnResponse, Status> {
+    pub(super) async fn txn(&self, call: &RpcCall, message: Bytes) -> Result<ResponseFrames, Status> {
+        let mut context = call.context();
+        let turn = self.api.txn_turn(&mut context, lists::count_objects(&message)).await;
+        let mut turn = turn.map_err(error::rejected_change)?;
+        let request: TxnRequest = decode(message)?;
         // etcd reports an invalid request before an excessive size.
         let size = check_size(&request, self.config.etcd.max_request_bytes);
-        let serializable = txn::is_serializable(&request);
+        context.consistency = call.read(txn::is_serializable(&request)).consistency;
         let txn = txn::txn(request, self.config.limits.max_txn_ops)?;
         size?;
-        let applied = self.api.txn(&call.read(serializable), txn, None).await;
-        let applied = applied.map_err(error::rejected_change)?;
-        Ok(TxnResponse {
+        turn.end_if_read_only(&self.api, &txn).map_err(error::of)?;
+        let applied = self.api.txn(&context, txn, None).await.map_err(error::rejected_change)?;
+        Ok(ResponseFrames::One(frame(&TxnResponse {
             header: self.header(applied.revision),
             ..txn::answer(applied.result, applied.revision)
-        })
+        })))
     }
 
     pub(super) async fn put(&self, call: &RpcCall, request: PutRequest) -> Result<PutResponse, Status> {

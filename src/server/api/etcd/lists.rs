@@ -58,6 +58,17 @@ pub(super) fn check_txn(message: &Bytes, max_txn_ops: usize, max_bytes: u64) -> 
     Ok(())
 }
 
+/// Returns the objects of a transaction for [`Api::txn_turn`](crate::api::Api::txn_turn).
+pub(super) fn count_objects(message: &[u8]) -> usize {
+    let mut objects = 0;
+    // The decoder reports a malformed message.
+    let _ = walk(message, 1, &mut TxnLengths::default(), &mut |element| {
+        objects += if let Element::Compare(_) = element { 1 } else { 2 };
+        Ok(())
+    });
+    objects
+}
+
 enum Element<'a> {
     Compare(&'a [u8]),
     Operation(&'a [u8]),

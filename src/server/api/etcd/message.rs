@@ -15,7 +15,7 @@ use super::gzip::Gzip;
 use super::header::{pair, signed};
 use super::status::{Code, Status};
 use super::temporary::aborted_request;
-use crate::api::{Chunk, KeyShape, LargePage};
+use crate::api::{Chunk, KeyShape, LargePage, Upload};
 
 /// Size of the message prefix: compression flag and length.
 pub(super) const FRAME_HEAD: usize = 5;
@@ -156,6 +156,8 @@ pub(super) struct ReadOptions {
     pub(super) gzip: Option<Gzip>,
     /// Maximum pause in the body. Request streams have none.
     pub(super) stall_timeout: Option<Duration>,
+    /// Counts the memory of a single request. The messages of a request stream are short.
+    pub(super) upload: Option<Upload>,
 }
 
 /// Splits a request body into messages. The size of each message is checked before it is buffered.
@@ -167,7 +169,10 @@ pub(super) fn read(body: axum::body::Body, options: ReadOptions) -> Stream<Bytes
         is_over: false,
     };
     let messages = stream::unfold(frames, |mut frames| async {
-        let message = frames.next().await.transpose()?;
+        let mut message = frames.next().await.transpose()?;
+        if let Some(upload) = &mut frames.options.upload {
+            message = message.and_then(|message| upload.attach(message).map_err(error::of));
+        }
         frames.is_over |= message.is_err();
         Some((message, frames))
     });
@@ -202,6 +207,9 @@ impl Frames {
                     let data = frame.into_data().unwrap_or_default();
                     if self.is_large_whole_message(&data) {
                         return Ok(Some(data.slice(FRAME_HEAD..)));
+                    }
+                    if let Some(upload) = &mut self.options.upload {
+                        upload.grow_to(self.buffer.len() + data.len()).map_err(error::of)?;
                     }
                     self.buffer.extend_from_slice(&data);
                 }
@@ -280,6 +288,7 @@ mod tests {
             max_bytes: 2 * LARGE_BYTES,
             gzip: None,
             stall_timeout: None,
+            upload: None,
         };
         let messages = read(Body::from_stream(stream::iter(chunks)), options);
         messages.map(|message| message.map_err(|status| status.code)).collect().await

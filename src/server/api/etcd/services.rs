@@ -189,7 +189,7 @@ impl Handlers {
             "etcdserverpb.KV/RangeStream" => Ok(encode_all(self.range_stream(call, first(messages).await?).await?)),
             "etcdserverpb.KV/Put" => one(messages, |request| self.put(call, request)).await,
             "etcdserverpb.KV/DeleteRange" => one(messages, |request| self.delete_range(call, request)).await,
-            "etcdserverpb.KV/Txn" => one(messages, |request| self.txn(call, request)).await,
+            "etcdserverpb.KV/Txn" => self.txn(call, first_encoded(messages).await?).await,
             "etcdserverpb.KV/Compact" => one(messages, |request| self.compact(call, request)).await,
             "etcdserverpb.Watch/Watch" => Ok(ResponseFrames::Many(self.watch(decode_all(messages.into_stream())))),
             "etcdserverpb.Lease/LeaseGrant" => one(messages, |request| self.lease_grant(call, request)).await,
@@ -247,7 +247,11 @@ impl Requests<'_> {
 }
 
 /// Reads the single request message of a call.
-pub(super) async fn first<Q: Message + Default>(mut messages: Requests<'_>) -> Result<Q, Status> {
+pub(super) async fn first<Q: Message + Default>(messages: Requests<'_>) -> Result<Q, Status> {
+    decode(first_encoded(messages).await?)
+}
+
+async fn first_encoded(mut messages: Requests<'_>) -> Result<Bytes, Status> {
     let message = tokio::select! {
         biased;
         message = messages.stream.next() => message,
@@ -258,7 +262,7 @@ pub(super) async fn first<Q: Message + Default>(mut messages: Requests<'_>) -> R
         counted.received(&message);
     }
     lists::check(messages.name, &message, &messages.handlers.config)?;
-    decode(message)
+    Ok(message)
 }
 
 /// Serves a unary call.

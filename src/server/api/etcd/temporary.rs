@@ -27,6 +27,10 @@ pub(super) fn is_temporary(rejection: &RequestError) -> bool {
         | RequestError::KeyTooLarge { .. }
         | RequestError::ValueTooLarge { .. }
         | RequestError::TooManyOperations { .. }
+        | RequestError::TooManyRangeOperations { .. }
+        | RequestError::TooManyRangeComparisons { .. }
+        | RequestError::RevisionTooLarge { .. }
+        | RequestError::IdempotencyFull(_)
         | RequestError::TxnTooDeep { .. }
         | RequestError::PutTwice { .. }
         | RequestError::PutAndDeleted { .. }

@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::{ApiError, Problem};
-use crate::api::Stages;
+use crate::api::{RequestError, Stages};
 use crate::listener::is_body_timeout;
 
 /// Limits for draining an unread body, which allows the client to receive the response.
@@ -143,8 +143,13 @@ pub(super) struct BodyLimits {
 }
 
 /// Copies the complete body, because a slice would pin the read buffer of the connection. Fails with `too_large` as soon as
-/// `Content-Length` or the received data exceeds the limit.
-pub(super) async fn read(body: &mut Body, limits: BodyLimits, too_large: fn(u64) -> Problem) -> Result<Bytes, ApiError> {
+/// `Content-Length` or the received data exceeds the limit. `admit` gets the size to which the copy is about to grow.
+pub(super) async fn read(
+    body: &mut Body,
+    limits: BodyLimits,
+    too_large: fn(u64) -> Problem,
+    mut admit: impl FnMut(usize) -> Result<(), RequestError>,
+) -> Result<Bytes, ApiError> {
     let declared = body.size_hint().lower();
     if declared > limits.max_bytes {
         return Err(too_large(limits.max_bytes).into());
@@ -168,6 +173,7 @@ pub(super) async fn read(body: &mut Body, limits: BodyLimits, too_large: fn(u64)
         if (bytes.len() + chunk.len()) as u64 > limits.max_bytes {
             return Err(too_large(limits.max_bytes).into());
         }
+        admit(bytes.len() + chunk.len())?;
         bytes.extend_from_slice(chunk);
     }
     Ok(bytes.into())
@@ -178,7 +184,6 @@ mod tests {
     use futures_util::stream;
 
     use super::*;
-    use crate::api::RequestError;
 
     fn limits(max_bytes: u64, idle_ms: u64) -> BodyLimits {
         BodyLimits {
@@ -193,9 +198,14 @@ mod tests {
     }
 
     async fn read(body: Body, limits: BodyLimits) -> Result<Bytes, Problem> {
-        super::read(&mut RequestBody::new(body, false, Arc::default()).into_body(), limits, too_large)
-            .await
-            .map_err(|error| error.problem)
+        super::read(
+            &mut RequestBody::new(body, false, Arc::default()).into_body(),
+            limits,
+            too_large,
+            |_| Ok(()),
+        )
+        .await
+        .map_err(|error| error.problem)
     }
 
     #[tokio::test]

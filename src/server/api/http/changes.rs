@@ -13,7 +13,7 @@ use super::json::invalid;
 use super::objects::{BytesField, Kv};
 use super::params::Params;
 use super::{respond, span};
-use crate::api::{Api, Event, EventKind, HistoryPage, HistoryQuery, PrevValues};
+use crate::api::{Api, Event, EventKind, HistoryPage, HistoryQuery};
 
 const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 1000;
@@ -22,7 +22,6 @@ const MAX_PAGE_BYTES: usize = 8 << 20;
 
 pub(crate) struct ChangesOptions {
     query: HistoryQuery,
-    with_values: bool,
     with_totals: bool,
 }
 
@@ -48,26 +47,20 @@ impl FromQuery for ChangesOptions {
             before,
             limit: limit as usize,
             want_prev,
+            keys_only: !with_values,
             max_bytes: MAX_PAGE_BYTES,
+            max_value_bytes: 0,
         };
-        Ok(ChangesOptions {
-            query,
-            with_values,
-            with_totals,
-        })
+        Ok(ChangesOptions { query, with_totals })
     }
 }
 
 /// `GET /v1/changes`
 pub(crate) async fn changes(State(api): State<Api>, caller: Reader, Query(options): Query<ChangesOptions>) -> Reply {
-    let ChangesOptions {
-        query,
-        with_values,
-        with_totals,
-    } = options;
+    let ChangesOptions { query, with_totals } = options;
+    let with_values = !query.keys_only;
     let encode = move |page, totals| respond_with_page(&page, totals, with_values);
-    let prev_values = if with_values { PrevValues::Loaded } else { PrevValues::Omitted };
-    Ok(api.history(&caller.context(), query, prev_values, with_totals, encode).await?)
+    Ok(api.history(&caller.context(), query, with_totals, encode).await?)
 }
 
 #[derive(Serialize)]

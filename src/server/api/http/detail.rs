@@ -1,7 +1,9 @@
 //! The human-readable `detail` of each error, with the remedy for HTTP clients.
 
 use super::error::Problem;
-use crate::api::{AuthError, CommandError, KeyAccess, MAX_KEY_BYTES, Needed, RequestError, TimeoutCause, TxnList, Unavailable};
+use crate::api::{
+    AuthError, CommandError, IdempotencyLimit, KeyAccess, MAX_KEY_BYTES, Needed, RequestError, TimeoutCause, TxnList, Unavailable,
+};
 
 /// Returns the message for a problem.
 pub(super) fn of(problem: &Problem) -> String {
@@ -79,6 +81,18 @@ fn of_rejection(rejection: &RequestError) -> String {
         RequestError::TooManyOperations { list, length, max } => {
             format!("`{}` has {length} elements, at most {max} are allowed", name(*list))
         }
+        RequestError::TooManyRangeOperations { count, max } => format!(
+            "the transaction writes and has {count} operations on ranges, at most {max} are allowed (`limits.max_txn_range_ops`): split \
+             it, or send its gets in a transaction without writes"
+        ),
+        RequestError::TooManyRangeComparisons { count, max } => format!(
+            "the transaction writes and has {count} comparisons that overlap in their ranges or order values, at most {max} are allowed \
+             (`limits.max_txn_range_ops`): split it"
+        ),
+        RequestError::RevisionTooLarge { revision, max_value_bytes } => format!(
+            "the values of revision {revision} exceed {max_value_bytes} bytes in this range: omit the values, select a smaller range, or \
+             continue before that revision"
+        ),
         RequestError::TxnTooDeep { max } => format!("transactions can be nested at most {max} levels deep"),
         RequestError::PutTwice { list, key } => format!("`{}` puts the key `{}` twice", name(*list), shown(key)),
         RequestError::PutAndDeleted { list, key } => format!("`{}` puts and deletes the key `{}`", name(*list), shown(key)),
@@ -104,13 +118,21 @@ fn of_rejection(rejection: &RequestError) -> String {
              each request"
                 .to_owned()
         }
-        RequestError::State(CommandError::IdempotencyTableFull) => {
-            "too many idempotency keys are stored (`idempotency.max_entries`): retry later".to_owned()
+        RequestError::IdempotencyFull(IdempotencyLimit::Records(max)) => {
+            format!("too many idempotency keys are stored, the limit is {max} (`idempotency.max_entries`): retry later")
+        }
+        RequestError::IdempotencyFull(IdempotencyLimit::Bytes(max)) => format!(
+            "the stored responses of writes with idempotency keys have reached {} MiB: retry after `idempotency.retain`, and send large \
+             gets in a transaction without writes",
+            max >> 20
+        ),
+        RequestError::IdempotencyFull(IdempotencyLimit::Share) => {
+            "too many idempotency keys are stored for this user, whose share of `idempotency.max_entries` is small: retry later".to_owned()
         }
         RequestError::QueueFull => "the proposal queue is full (`raft.proposal_queue`): retry later".to_owned(),
         RequestError::TooManyLogins => "too many password checks are pending: retry later, or authenticate with a token".to_owned(),
         RequestError::TooManyScans => {
-            "too many lists or large deletions are in progress: retry later, or with a longer `timeout`".to_owned()
+            "too many lists or large requests are in progress: retry later, or with a longer `timeout`".to_owned()
         }
         RequestError::TooManyRecordings => "too many requests measure the load of this member: retry later".to_owned(),
         RequestError::TooManyLeases { max } => format!(
@@ -127,9 +149,8 @@ fn of_rejection(rejection: &RequestError) -> String {
         }
         RequestError::Unavailable(Unavailable::ShuttingDown) => "this member is shutting down".to_owned(),
         RequestError::Unavailable(Unavailable::Timeout(late)) => of_late(*late).to_owned(),
-        RequestError::State(CommandError::AlreadyApplied | CommandError::Void) | RequestError::Internal => {
-            "internal error: see the server log for the cause".to_owned()
-        }
+        RequestError::State(CommandError::AlreadyApplied | CommandError::Void | CommandError::IdempotencyTableFull)
+        | RequestError::Internal => "internal error: see the server log for the cause".to_owned(),
     }
 }
 

@@ -91,12 +91,15 @@ fn of_rejection(rejection: &RequestError) -> (StatusCode, &'static str) {
         RequestError::Invalid(_)
         | RequestError::State(CommandError::RangeTooLarge { .. })
         | RequestError::TooManyOperations { .. }
+        | RequestError::TooManyRangeOperations { .. }
+        | RequestError::TooManyRangeComparisons { .. }
         | RequestError::TxnTooDeep { .. }
         | RequestError::PutTwice { .. }
         | RequestError::PutAndDeleted { .. }
         | RequestError::State(CommandError::ResponseTooLarge { .. } | CommandError::TooManyKeys { .. }) => {
             (StatusCode::BAD_REQUEST, "invalid_request")
         }
+        RequestError::RevisionTooLarge { .. } => (StatusCode::BAD_REQUEST, "revision_too_large"),
         RequestError::EmptyKey => (StatusCode::BAD_REQUEST, "invalid_key"),
         RequestError::KeyTooLarge { .. } => (StatusCode::BAD_REQUEST, "key_too_large"),
         RequestError::State(CommandError::FutureRevision { .. }) => (StatusCode::BAD_REQUEST, "future_revision"),
@@ -114,12 +117,11 @@ fn of_rejection(rejection: &RequestError) -> (StatusCode, &'static str) {
         | RequestError::TooManyLogins
         | RequestError::TooManyRecordings
         | RequestError::TooManyScans
-        | RequestError::State(CommandError::IdempotencyTableFull)
+        | RequestError::IdempotencyFull(_)
         | RequestError::TooManyLeases { .. } => (StatusCode::TOO_MANY_REQUESTS, "overloaded"),
         RequestError::TooManyWatchers { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_many_watchers"),
-        RequestError::State(CommandError::AlreadyApplied | CommandError::Void) | RequestError::Internal => {
-            (StatusCode::INTERNAL_SERVER_ERROR, "internal")
-        }
+        RequestError::State(CommandError::AlreadyApplied | CommandError::Void | CommandError::IdempotencyTableFull)
+        | RequestError::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
         RequestError::Unavailable(Unavailable::NoLeader) => (StatusCode::SERVICE_UNAVAILABLE, "no_leader"),
         RequestError::Unavailable(Unavailable::ShuttingDown) => (StatusCode::SERVICE_UNAVAILABLE, "shutting_down"),
         RequestError::Unavailable(Unavailable::NotReady(_)) | RequestError::NotCapable(_) => (StatusCode::SERVICE_UNAVAILABLE, "not_ready"),

@@ -9,7 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use metcd_client::text::units::read_duration_or_seconds;
 use metcd_client::v1::{self, Deleted, Grant, Lease, LeaseList, Ttl, seconds};
-use serde_json::{Value, json};
+use serde::{Serialize, Serializer};
+use serde_json::Value;
 
 use super::error::{ApiError, Reply};
 use super::extract::{Command, EmptyBody, FromQuery, Idempotency, LeaseId, NoQuery, Query, Reader, Requester, Unconditional};
@@ -60,37 +61,58 @@ pub(super) fn ttl_ms(ttl: Ttl) -> Result<u64, ApiError> {
 /// `GET /v1/leases`
 pub(crate) async fn list(State(api): State<Api>, caller: Reader, _: NoQuery) -> Reply {
     let Leases { revision, leases } = api.leases(&caller.context()).await?;
-    let leases = leases.iter().map(describe).collect();
+    let leases = leases.into_iter().map(Described).collect();
     let response = Json(LeaseList { revision, leases });
     Ok(respond::at_revision(response, revision))
 }
 
-fn describe(lease: &LeaseInfo) -> Value {
-    let mut described = json!(Lease::new(lease.id, lease.ttl_ms));
-    if lease.owned {
-        // The lease was created by `?ttl=` and is deleted with its key.
-        described["owned"] = true.into();
+/// A lease without its keys. Its text exists only while it is written, because a list can have millions.
+struct Described(LeaseInfo);
+
+impl Serialize for Described {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct Fields {
+            #[serde(flatten)]
+            lease: Lease,
+            /// The lease was created by `?ttl=` and is deleted with its key.
+            #[serde(skip_serializing_if = "std::ops::Not::not")]
+            owned: bool,
+        }
+        let lease = Lease::new(self.0.id, self.0.ttl_ms);
+        Fields {
+            lease,
+            owned: self.0.owned,
+        }
+        .serialize(serializer)
     }
-    described
+}
+
+#[derive(Serialize)]
+struct WithKeys<'a> {
+    #[serde(flatten)]
+    lease: Described,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remaining: Option<Value>,
+    keys: Vec<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    keys_base64: Vec<String>,
 }
 
 /// `GET /v1/leases/{id}`
 pub(crate) async fn show(State(api): State<Api>, LeaseId(id): LeaseId, caller: Reader, _: NoQuery) -> Reply {
     let lease = api.lease(&caller.context(), id, true).await?;
-    let mut described = describe(&lease.info);
-    if let Some(remaining_ms) = lease.remaining_ms {
-        described["remaining"] = seconds(remaining_ms).into();
-    }
-    let (mut texts, mut others) = (Vec::new(), Vec::new());
+    let mut described = WithKeys {
+        lease: Described(lease.info),
+        remaining: lease.remaining_ms.map(|remaining_ms| seconds(remaining_ms).into()),
+        keys: Vec::new(),
+        keys_base64: Vec::new(),
+    };
     for key in &lease.keys {
         match std::str::from_utf8(key) {
-            Ok(text) => texts.push(Value::from(text)),
-            Err(_) => others.push(Value::from(STANDARD.encode(key))),
+            Ok(text) => described.keys.push(text),
+            Err(_) => described.keys_base64.push(STANDARD.encode(key)),
         }
-    }
-    described["keys"] = texts.into();
-    if !others.is_empty() {
-        described["keys_base64"] = others.into();
     }
     Ok(respond::at_revision(Json(described), lease.revision))
 }

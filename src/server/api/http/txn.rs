@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer};
 pub(super) use self::lists::parse;
 use self::response::Shape;
 use super::error::{ApiError, Reply};
-use super::extract::{FromQuery, Query, RawCommand, Requester};
+use super::extract::{FromQuery, Idempotency, Query, RawBody, Requester, Unconditional};
 use super::json::{bytes_of, invalid, optional_bytes};
 use super::list::{DEFAULT_LIMIT, MAX_LIMIT};
 use super::lock;
@@ -134,11 +134,20 @@ pub(crate) async fn txn(
     State(app): State<Arc<App>>,
     caller: Requester,
     Query(TxnOptions { fence }): Query<TxnOptions>,
-    RawCommand(body, idempotency): RawCommand,
+    _: Unconditional,
+    idempotency: Idempotency,
+    RawBody(body): RawBody,
 ) -> Reply {
-    let (api, context) = (&app.api, caller.context());
+    let (api, mut context) = (&app.api, caller.context());
+    let mut turn = api.txn_turn(&mut context, count_objects(&body)).await?;
     let txn = parse(&body, app.config.limits.max_txn_ops)?;
-    drop(body);
+    turn.end_if_read_only(api, &txn)?;
+    // The response then reports that the key was ignored.
+    let idempotency = if api::only_reads(&txn) {
+        None
+    } else {
+        idempotency.key_for(None, &body)
+    };
     api::changes_each_key_once(&txn)?;
     let shape = Shape::of(&txn);
     let applied = match &fence {
@@ -147,6 +156,12 @@ pub(crate) async fn txn(
     };
     let body = response::encode(applied.revision, &applied.result, &shape);
     Ok(respond::applied(&applied, respond::with_body(StatusCode::OK, respond::JSON, body)))
+}
+
+/// Returns an upper bound of the objects in JSON. A brace before a backslash belongs to a value that is JSON itself.
+fn count_objects(json: &[u8]) -> usize {
+    let pairs = json.iter().zip(json.iter().skip(1));
+    pairs.filter(|&(first, second)| *first == b'{' && *second != b'\\').count()
 }
 
 fn key_of(text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, ApiError> {

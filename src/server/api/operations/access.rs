@@ -36,7 +36,7 @@ use super::passwords::{Algorithm, Passwords};
 use super::permits::{Permit, Permits};
 use super::request::Request;
 use super::scans::{Admit, Scans, Threads};
-use super::{Api, CommandError, TimeoutCause, Unavailable, command_memory, permissions};
+use super::{Api, CommandError, TimeoutCause, Unavailable, command_memory, permissions, txn};
 use crate::raft_loop::{ProposeError, WalShare};
 
 impl Request<'_> {
@@ -60,6 +60,9 @@ impl Request<'_> {
 /// Size limit of the idempotency records of plain keys, and of those of sessions. At the limit, new idempotency keys are rejected.
 const MAX_IDEMPOTENCY_BYTES: u64 = 256 << 20;
 
+/// The lower limit for commands that return key-values. A few of them can fill it, and must not stop puts, deletes and locks.
+const MAX_IDEMPOTENCY_VALUE_BYTES: u64 = 224 << 20;
+
 /// Minimum number of idempotency records above the limit that only releases and changes of users can use.
 const MIN_RELEASE_RESERVE: u64 = 500_000;
 
@@ -75,6 +78,17 @@ fn is_release(body: &Body) -> bool {
         return false;
     };
     compare.target() == CompareTarget::CreateRevision && delete.span == KeySpan::single(&compare.key) && !delete.want_prev
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other commands return no keys")]
+fn returns_values(body: &Body) -> bool {
+    match body {
+        Body::Put(put) => put.want_prev,
+        Body::Delete(delete) => delete.want_prev,
+        Body::DeleteRange(delete) => delete.want_prev,
+        Body::Txn(transaction) => txn::returns_values(transaction),
+        _ => false,
+    }
 }
 
 /// Time after the start during which a member waits for its peers to publish their feature levels.
@@ -353,6 +367,8 @@ impl AuthorizedNode {
             if is_release(&body) || matches!(body, Body::Auth(_)) {
                 max_entries += max_entries.max(MIN_RELEASE_RESERVE);
                 max_bytes *= 2;
+            } else if returns_values(&body) {
+                max_bytes = MAX_IDEMPOTENCY_VALUE_BYTES;
             }
             Idempotency {
                 // Authentication may have been disabled since the first attempt.
@@ -364,17 +380,15 @@ impl AuthorizedNode {
         });
         // A lagging member may propose without a caller although authentication is enabled. It has caught up when the command is rejected,
         // and retries with the caller.
-        let again = (caller.is_none() && context.caller != Caller::Anonymous).then(|| (body.clone(), idempotency.clone()));
+        let again = (caller.is_none() && context.caller != Caller::Anonymous).then(|| body.clone());
         let mut outcome = self
-            .submit(context, caller, body, idempotency)
+            .submit(context, caller, body, idempotency.clone())
             .await
             .map_err(|failed| self.counted(failed))?;
-        if let (Some((body, idempotency)), Err(CommandError::Auth(AuthError::NoCredentials | AuthError::Denied(_)))) =
-            (again, &outcome.result)
-        {
+        if let (Some(body), Err(CommandError::Auth(AuthError::NoCredentials | AuthError::Denied(_)))) = (again, &outcome.result) {
             caller = self.admit(context, Request::Command(&body)).await?;
             outcome = self
-                .submit(context, caller, body, idempotency)
+                .submit(context, caller, body, idempotency.clone())
                 .await
                 .map_err(|failed| self.counted(failed))?;
         }
@@ -385,7 +399,10 @@ impl AuthorizedNode {
                 result,
             }),
             Err(rejection) => Err(self.counted(FailedRequest {
-                rejection: rejection.into(),
+                rejection: match (rejection, &idempotency) {
+                    (CommandError::IdempotencyTableFull, Some(wanted)) => RequestError::IdempotencyFull(reader.idempotency_limit(wanted)),
+                    (rejection, _) => rejection.into(),
+                },
                 revision: Some(outcome.revision),
                 replayed: outcome.replayed,
             })),
@@ -582,22 +599,17 @@ impl AuthorizedNode {
         self.find_with(context, request, survey).await
     }
 
-    /// Like [`scan`](Self::scan), for a large result whose size is known only after the read. `encode` runs on the reading thread.
-    pub(super) async fn page<P: 'static, T: Send + 'static>(
+    /// Like [`scan`](Self::scan), for a large result, whose memory `read` reports. `encode` runs on the reading thread.
+    pub(super) async fn page<P, T: Send + 'static>(
         &self,
         context: &Context<'_>,
         request: Request<'_>,
-        read: impl Fn(&StateReader) -> Result<P, ReadError> + Send + 'static,
-        memory_of: fn(&P) -> u64,
+        threads: Threads<'_>,
+        read: impl Fn(&StateReader, Admit<'_>) -> Result<P, ReadError> + Send + 'static,
         encode: impl FnOnce(P) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
         let reader = self.read(context, request).await?;
-        let read = move |reader: &StateReader, admit: Admit<'_>| {
-            let page = read(reader)?;
-            admit(memory_of(&page));
-            Ok(page)
-        };
-        let found = Box::pin(self.scans.page(reader, Threads::Scans, context.queue_deadline(), read, encode)).await;
+        let found = Box::pin(self.scans.page(reader, threads, context.queue_deadline(), read, encode)).await;
         self.confirm(&context.caller, request)?;
         found.map_err(|failed| self.counted(failed))
     }

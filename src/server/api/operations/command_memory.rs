@@ -18,7 +18,7 @@ use super::context::Context;
 use super::error::{FailedRequest, RequestError};
 use super::node::Node;
 use super::scans::{Admit, Scans, Threads, blocking, wait_until};
-use super::txn::FEW_KEYS;
+use super::txn::{FEW_KEYS, MAX_ANSWER_BYTES};
 use crate::raft_loop::{NodeShared, Stages};
 
 /// The number of keys from which the length of all keys in a range is estimated.
@@ -58,7 +58,7 @@ pub(super) async fn reserve(node: &Node, scans: &Scans, context: &Context<'_>, b
     }
 }
 
-async fn wait_while_available<T>(
+pub(super) async fn wait_while_available<T>(
     shared: &NodeShared,
     context: &Context<'_>,
     wait: impl Future<Output = Option<T>>,
@@ -198,7 +198,8 @@ async fn measure_deletions(node: &Node, body: &Body) -> Result<u64, FailedReques
     } else {
         usize::from(matches!(body, Body::DeleteRange(_)))
     };
-    if ranges == 0 || (ranges <= FEW_KEYS && !node.shared().store.keeps_records()) {
+    let returns_much = matches!(body, Body::DeleteRange(delete) if can_return_much(delete));
+    if ranges == 0 || (ranges <= FEW_KEYS && !returns_much && !node.shared().store.keeps_records()) {
         return Ok(bytes_to_delete(node.reader(), body));
     }
     let (reader, body) = (node.reader().clone(), body.clone());
@@ -218,7 +219,7 @@ fn range_deletions(txn: &Txn) -> usize {
 fn bytes_to_delete(reader: &StateReader, body: &Body) -> u64 {
     match body {
         Body::Delete(_) => DELETED_KEY_BYTES,
-        Body::DeleteRange(delete) => measure_range(reader, delete).0,
+        Body::DeleteRange(delete) => measure_range(reader, delete).0 + measure_previous_values(reader, delete),
         Body::Txn(txn) => measure_transaction(reader, txn, key_limit(txn)).0,
         Body::LeaseRevoke(revoke) => match reader.count_lease_keys(revoke.id, usize::MAX) {
             count @ ..=MAX_ATOMIC_KEYS => count as u64 * DELETED_KEY_BYTES,
@@ -249,6 +250,20 @@ fn measure_transaction(reader: &StateReader, txn: &Txn, max_keys: u64) -> (u64, 
     };
     let (then, or_else) = (of_branch(&txn.then), of_branch(&txn.or_else));
     (then.0.max(or_else.0), then.1.min(or_else.1))
+}
+
+fn can_return_much(delete: &DeleteRange) -> bool {
+    delete.want_prev && delete.max_response_bytes > MAX_ANSWER_BYTES && !delete.span.is_single()
+}
+
+/// With etcd's command line, a deletion can return most of the store, and each member loads these values at once.
+fn measure_previous_values(reader: &StateReader, delete: &DeleteRange) -> u64 {
+    if !can_return_much(delete) {
+        return 0;
+    }
+    // The read fails while a snapshot replaces the state.
+    let (bytes, _) = reader.memory_of(&RangeQuery::of(delete.span.clone())).unwrap_or_default();
+    if bytes > MAX_ANSWER_BYTES { bytes } else { 0 }
 }
 
 /// Returns the memory of a deletion, and the number of keys in its range.

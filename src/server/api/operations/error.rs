@@ -6,7 +6,7 @@ use metcd_core::replica::LeaderError;
 use metcd_core::resources::Shortage;
 use metcd_core::state::StateError;
 use metcd_core::state::outcome::{AuthError, CommandError};
-use metcd_core::state::reader::ReadError;
+use metcd_core::state::reader::{IdempotencyLimit, ReadError};
 
 use crate::raft_loop::{ProposeError, TimeoutCause, Unavailable};
 
@@ -37,6 +37,14 @@ pub enum RequestError {
     ValueTooLarge { max: u64 },
     /// A list of a transaction is longer than `limits.max_txn_ops`.
     TooManyOperations { list: TxnList, length: usize, max: usize },
+    /// A transaction that writes has more operations on ranges than `limits.max_txn_range_ops`.
+    TooManyRangeOperations { count: usize, max: usize },
+    /// More of its comparisons than that overlap or order values.
+    TooManyRangeComparisons { count: usize, max: usize },
+    /// The values of one revision exceed the limit of a page of the history.
+    RevisionTooLarge { revision: u64, max_value_bytes: u64 },
+    /// No further response can be stored for an idempotency key.
+    IdempotencyFull(IdempotencyLimit),
     /// Transactions are nested deeper than `max`.
     TxnTooDeep { max: usize },
     /// A branch of a transaction puts a key twice.
@@ -51,7 +59,7 @@ pub enum RequestError {
     TooManyWatchers { max: usize },
     /// Too many requests measure the load at the same time.
     TooManyRecordings,
-    /// A scan has waited for its turn until the deadline.
+    /// A scan or a large transaction has waited for its turn until the deadline, or other bodies leave no memory for that of the request.
     TooManyScans,
     /// The user has reached its limit of leases.
     TooManyLeases { max: u64 },
@@ -115,6 +123,10 @@ impl RequestError {
             | RequestError::KeyTooLarge { .. }
             | RequestError::ValueTooLarge { .. }
             | RequestError::TooManyOperations { .. }
+            | RequestError::TooManyRangeOperations { .. }
+            | RequestError::TooManyRangeComparisons { .. }
+            | RequestError::RevisionTooLarge { .. }
+            | RequestError::IdempotencyFull(_)
             | RequestError::TxnTooDeep { .. }
             | RequestError::PutTwice { .. }
             | RequestError::PutAndDeleted { .. }
@@ -148,6 +160,14 @@ pub(crate) struct FailedRequest {
 }
 
 impl FailedRequest {
+    /// Names the result for which a read has lacked memory.
+    pub(super) fn naming_shortage(mut self, shortage: Shortage) -> FailedRequest {
+        if self.rejection.lacks_memory() {
+            self.rejection = RequestError::Shortage(shortage);
+        }
+        self
+    }
+
     /// Returns the cause if it concerns credentials, permissions, users, roles or tokens.
     pub(crate) fn auth_error(&self) -> Option<&AuthError> {
         let RequestError::State(CommandError::Auth(error)) = &self.rejection else {
@@ -184,6 +204,7 @@ impl From<ReadError> for FailedRequest {
         match error {
             ReadError::Compacted { compacted_revision } => RequestError::State(CommandError::Compacted { compacted_revision }),
             ReadError::FutureRevision { current, .. } => RequestError::State(CommandError::FutureRevision { current }),
+            ReadError::RevisionTooLarge { revision, max_value_bytes } => RequestError::RevisionTooLarge { revision, max_value_bytes },
             ReadError::State(StateError::Replaced) => RequestError::not_ready("this member is installing a snapshot"),
             ReadError::State(StateError::Store(cause)) if cause.is_fault_of_disk() => {
                 RequestError::Unavailable(Unavailable::of_failed_read())

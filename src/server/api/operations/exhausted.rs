@@ -8,7 +8,7 @@ use metcd_core::resources::Shortage;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Api, CommandError, RequestError};
+use super::{Api, RequestError};
 
 /// Time after its last rejection for which a limit counts as exhausted. Also the minimum time between two of its log lines.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ pub(crate) enum Limit {
     PrefixQuota,
     /// Pending password checks.
     Logins,
-    /// Threads and memory for lists.
+    /// Threads and memory for lists and large requests.
     Scans,
     /// The free memory, for one request.
     Memory,
@@ -68,7 +68,8 @@ impl Limit {
     pub(crate) fn detail(self) -> &'static str {
         match self {
             Limit::Idempotency => {
-                "the idempotency table is full, writes with a new key fail: reduce idempotency.retain, or raise idempotency.max_entries"
+                "the idempotency table has reached idempotency.max_entries or its size limit, writes with a new key fail: reduce \
+                 idempotency.retain, or raise the number if the errors name it"
             }
             Limit::PendingWrites => "too many writes are pending, new writes fail: reduce the load, or raise raft.proposal_queue",
             Limit::Watchers => "too many watches and waits are open, new watches fail or wait: raise limits.max_watchers",
@@ -79,16 +80,16 @@ impl Limit {
             Limit::PrefixQuota => "a prefix has reached its quota, writes to it fail: see `metcd quota list`",
             Limit::Logins => "too many password checks are pending, logins fail: let services use tokens",
             Limit::Scans => {
-                "too many lists or large deletions are in progress, large ones fail: find the clients with `metcd top`, and let them use watches"
+                "too many lists or large requests are in progress, large ones fail: find the clients with `metcd top`, and let them use watches"
             }
-            Limit::Memory => "a deletion or a sorted or filtered list exceeds the free memory and fails: select fewer keys, or add memory",
+            Limit::Memory => "a deletion, or a read that has no pages, exceeds the free memory and fails: select fewer keys, or add memory",
         }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "most errors are unrelated to capacity")]
     fn of(error: &RequestError) -> Option<Limit> {
         match error {
-            RequestError::State(CommandError::IdempotencyTableFull) => Some(Limit::Idempotency),
+            RequestError::IdempotencyFull(_) => Some(Limit::Idempotency),
             RequestError::QueueFull => Some(Limit::PendingWrites),
             RequestError::TooManyWatchers { .. } => Some(Limit::Watchers),
             RequestError::TooManyLeases { .. } => Some(Limit::Leases),

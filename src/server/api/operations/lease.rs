@@ -5,18 +5,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use metcd_client::v1;
 use metcd_core::replica::{LeaderReply, LeaderRequest};
+use metcd_core::resources::Shortage;
+use metcd_core::resources::responses::SMALL_BYTES;
 use metcd_core::state::auth::AuthError;
 use metcd_core::state::auth::share::Tier;
 use metcd_core::state::command::{Body, LeaseGrant, LeaseRevoke};
 use metcd_core::state::lease::MAX_ATOMIC_KEYS;
 use metcd_core::state::outcome::{LeaseGrantResult, Success};
-use metcd_core::state::reader::LeaseInfo;
+use metcd_core::state::reader::{LeaseInfo, ReadError};
 use metcd_core::state::{ASSIGNED_LEASE_IDS, StateReader, level};
 
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::member::odd_reply;
 use super::request::Request;
+use super::scans::{Admit, Threads};
 use super::{Api, CommandError};
 
 // Clients recognize an assigned ID by its range.
@@ -28,8 +31,11 @@ pub(crate) const MAX_TTL: Duration = Duration::from_secs(9_000_000_000);
 /// Maximum number of leases of a user without permission on any key. Such a user cannot attach keys.
 const MAX_UNPRIVILEGED_LEASES: u64 = 100;
 
+/// The memory of a lease in a list and in its JSON.
+const LISTED_LEASE_BYTES: u64 = 160;
+
 /// The leases at a revision of the store.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Leases {
     /// The revision of the read.
     pub revision: u64,
@@ -124,11 +130,41 @@ impl Api {
     }
 
     pub(crate) async fn leases(&self, context: &Context<'_>) -> Result<Leases, FailedRequest> {
-        let find = |reader: &StateReader| Leases {
-            revision: reader.revision(),
-            leases: reader.leases(),
+        let memory = |reader: &StateReader, _| reader.lease_count() as u64 * LISTED_LEASE_BYTES;
+        let find = |reader: &StateReader| {
+            let (revision, leases) = (reader.revision(), reader.leases());
+            Ok(Leases { revision, leases })
         };
-        self.0.access.find(context, Request::Leases, find).await
+        let reader = self.0.access.read(context, Request::Leases).await?;
+        let leases = self.read_list(context, reader, memory, find).await?;
+        self.0.access.confirm(&context.caller, Request::Leases)?;
+        Ok(leases)
+    }
+
+    /// Reads a list that has no pages. A long one waits for a thread and for its memory. `memory` can stop counting above its argument.
+    async fn read_list<T: Default + Send + 'static>(
+        &self,
+        context: &Context<'_>,
+        reader: &StateReader,
+        memory: impl Fn(&StateReader, u64) -> u64 + Send + 'static,
+        find: impl Fn(&StateReader) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, FailedRequest> {
+        if memory(reader, SMALL_BYTES) <= SMALL_BYTES {
+            return Ok(find(reader)?);
+        }
+        let read = move |reader: &StateReader, admit: Admit<'_>| {
+            let bytes = memory(reader, reader.max_selected_bytes);
+            reader.check_memory(bytes)?;
+            if admit(bytes) { find(reader) } else { Ok(T::default()) }
+        };
+        let access = &self.0.access;
+        let list = Box::pin(
+            access
+                .scans
+                .page(reader, Threads::Chunks, context.queue_deadline(), read, |list| list),
+        )
+        .await;
+        list.map_err(|failed| access.counted(failed.naming_shortage(Shortage::Leases)))
     }
 
     /// Returns a lease, optionally with its keys. A linearizable read also gets the remaining TTL from the leader.
@@ -144,7 +180,11 @@ impl Api {
             let (_, remaining_ms) = self.ask_about_lease(context, LeaderRequest::TimeToLive { lease: id }).await?;
             Some(remaining_ms.min(info.ttl_ms))
         };
-        let keys = if wants_keys { reader.lease_keys(id)? } else { Vec::new() };
+        let mut keys = Vec::new();
+        if wants_keys {
+            let memory = move |reader: &StateReader, max_bytes| reader.memory_of_lease_keys(id, max_bytes);
+            keys = self.read_list(context, reader, memory, move |reader| reader.lease_keys(id)).await?;
+        }
         self.0.access.confirm(&context.caller, Request::Lease(id))?;
         Ok(Lease {
             revision,

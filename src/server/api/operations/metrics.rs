@@ -44,6 +44,8 @@ pub(crate) struct MemberMetrics {
     pub puts: u64,
     /// Keys that this process has deleted.
     pub deletes: u64,
+    /// Records that this process has read from the store.
+    pub records_read: u64,
     /// Stored idempotency keys.
     pub idempotency_keys: usize,
     /// Client sessions.
@@ -66,6 +68,7 @@ impl Api {
         Ok(MemberMetrics {
             puts,
             deletes,
+            records_read: node.reader().records_read(),
             wal_appends: wal.appends.view(),
             wal_syncs: wal.syncs.view(),
             wal_entries: wal.entries.load(Ordering::Relaxed),

@@ -41,6 +41,7 @@ mod scans;
 mod status;
 mod top;
 mod txn;
+mod uploads;
 mod usage;
 mod wait;
 mod watch;
@@ -88,7 +89,9 @@ pub(crate) use self::txn::MAX_TXN_DEPTH;
 pub use self::txn::changes_each_key_once;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub(crate) use self::txn::check_txn;
-pub(crate) use self::txn::{TxnLengths, max_unchecked_elements};
+pub(crate) use self::txn::{TxnLengths, max_unchecked_elements, only_reads};
+pub(crate) use self::uploads::Upload;
+use self::uploads::Uploads;
 pub use self::usage::{usage_query, usage_response};
 pub(crate) use self::watch::{InitialState, NewWatch, Watch};
 pub(crate) use crate::raft_loop::Unavailable;
@@ -117,7 +120,7 @@ use metcd_core::state::outcome::Success;
 pub(crate) use metcd_core::state::outcome::{
     CommandError, ConflictCode, DeleteRangeResult, DeleteResult, KeyValue, PutResult, TxnResponse, TxnResult,
 };
-pub(crate) use metcd_core::state::reader::{LeaseInfo, RangePage, RangeQuery};
+pub(crate) use metcd_core::state::reader::{IdempotencyLimit, LeaseInfo, RangePage, RangeQuery};
 pub(crate) use metcd_core::state::usage::UsageQuery;
 pub(crate) use metcd_core::state::watch::{Changes, Encoded, Event, EventKind, PrevValues, RevisionEvents, WatchFilter, WatchMark};
 use metcd_setup::config::Config;
@@ -150,6 +153,7 @@ struct Inner {
     /// Waiters and observers of the etcd API that got no watch.
     polling: Permits,
     samples: Samples,
+    uploads: Uploads,
     started: Instant,
 }
 
@@ -158,6 +162,7 @@ impl Api {
     pub(crate) fn new(node: Node, config: Arc<Config>, administration: Administration) -> Api {
         let Administration { local_token, awaits_auth } = administration;
         Api(Arc::new(Inner {
+            uploads: Uploads::new(node.shared().resources.turns.free_bytes.clone()),
             access: AuthorizedNode::new(node, &config, awaits_auth),
             renewals: Renewals::new(TokenTimes::of(&config)),
             config,

@@ -165,12 +165,8 @@ impl Api {
         read: impl Fn(&StateReader, Admit<'_>) -> Result<P, ReadError> + Send + 'static,
         encode: impl FnOnce(P) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
-        let access = &self.0.access;
-        let reader = access.read(context, Request::Range(&query.span)).await?;
-        let threads = Threads::OfRange(query);
-        let page = access.scans.page(reader, threads, context.queue_deadline(), read, encode).await;
-        access.confirm(&context.caller, Request::Range(&query.span))?;
-        page.map_err(|failed| access.counted(failed))
+        let request = Request::Range(&query.span);
+        self.0.access.page(context, request, Threads::OfRange(query), read, encode).await
     }
 
     /// Runs a read that is faster than waking a thread. Without room for its `memory`, the result is discarded, and read again later.

@@ -89,6 +89,8 @@ pub(super) enum Threads<'a> {
     Chunks,
     /// A chunk of a small response, which must not wait for the chunks of all large ones.
     Short,
+    /// A scan that can take a minute.
+    Surveys,
 }
 
 pub(super) struct Scans {
@@ -99,7 +101,7 @@ pub(super) struct Scans {
     chunk_threads: Arc<Semaphore>,
     /// For scans that visit any number of keys for a small result. They can take minutes.
     survey_threads: Arc<Semaphore>,
-    /// The threads of the three pools on which a read can select keys.
+    /// The threads of the four pools on which a read can select keys.
     reading_threads: usize,
     large: Arc<Turns>,
     pub(super) budget: Arc<ResponseBudget>,
@@ -118,7 +120,7 @@ impl Scans {
             chunk_threads: Arc::new(Semaphore::new(cores)),
             survey_threads: Arc::new(Semaphore::new(cores)),
             budget: ResponseBudget::new(responses::budget(max_store_bytes), large.free_bytes.clone()),
-            reading_threads: (SHORT_THREADS_PER_CORE + 2) * cores,
+            reading_threads: (SHORT_THREADS_PER_CORE + 3) * cores,
             large,
         }
     }
@@ -141,6 +143,7 @@ impl Scans {
             Threads::Scans => return Turn::of(&self.threads, deadline).await,
             Threads::Chunks => return Turn::of(&self.chunk_threads, deadline).await,
             Threads::Short => return self.short_turn(deadline).await,
+            Threads::Surveys => return self.survey_turn(deadline).await,
             Threads::OfRange(query) => query,
         };
         if let Ok(permit) = self.threads.clone().try_acquire_owned() {
@@ -297,7 +300,7 @@ mod tests {
             scans.large.free_bytes.store(FREE_BYTES, std::sync::atomic::Ordering::Relaxed);
             let limit = |reader: &StateReader, _: Admit<'_>| Ok(reader.max_selected_bytes);
             let bytes = scans.page(&reader, Threads::Short, None, limit, |bytes| bytes).await.ok().unwrap();
-            let pools = [&scans.threads, &scans.short_threads, &scans.chunk_threads];
+            let pools = [&scans.threads, &scans.short_threads, &scans.chunk_threads, &scans.survey_threads];
             let threads: usize = pools.iter().map(|pool| pool.available_permits()).sum();
             assert!(threads as u64 * bytes <= FREE_BYTES, "{threads} reads of {bytes} bytes");
         }

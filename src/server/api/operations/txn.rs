@@ -1,4 +1,5 @@
-//! Transactions: comparisons and one of two branches, applied as one command. Read-only transactions bypass the log.
+//! Transactions: comparisons and one of two branches, applied as one command. A transaction without writes is a read: it never
+//! enters the log, and its response is not stored.
 //!
 //! The operations of a branch run in order, and a get sees earlier writes. A key that is written twice has two events in one revision. An
 //! API layer can forbid that with [`changes_each_key_once`].
@@ -6,20 +7,21 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metcd_core::state::command::{Body, Txn, TxnOp, TxnOpBody};
+use metcd_core::state::command::{Body, Compare, Txn, TxnOp, TxnOpBody};
 use metcd_core::state::outcome::{CommandError, Success, TxnResponse, TxnResult};
-use metcd_core::state::reader::StateReader;
+use metcd_core::state::reader::{StateReader, TxnRead, TxnStep};
 use metcd_setup::config::{ETCD_RESPONSE_BYTES, LimitsConfig};
+use tokio::time::Instant;
 
-use super::Api;
 use super::context::{Context, IdempotencyKey, WriteResult, Written};
-use super::error::{RequestError, TxnList};
+use super::error::{FailedRequest, RequestError, TxnList};
 use super::kv::{check_key, check_put};
 use super::request::Request;
-use super::scans::memory_of;
+use super::scans::{Admit, Threads, memory_of};
+use super::{Api, TimeoutCause, Unavailable};
 
 /// Size limit of all get results in a transaction, equal to that of a list page. Larger request or value limits raise it.
-const MAX_ANSWER_BYTES: u64 = 16 << 20;
+pub(super) const MAX_ANSWER_BYTES: u64 = 16 << 20;
 /// Highest such limit for a transaction that writes. Each member builds its response, again after a restart, so repeated gets of a large
 /// range could exhaust the memory of the whole cluster.
 const MAX_APPLIED_ANSWER_BYTES: u64 = 128 << 20;
@@ -31,18 +33,23 @@ pub(crate) const MAX_TXN_DEPTH: usize = 16;
 
 /// Reading up to this many keys is faster than waking a thread.
 pub(super) const FEW_KEYS: usize = 16;
+/// A read of more ranges can take a minute, so it must not take a thread from the lists.
+const MANY_RANGES: usize = 128;
 
 impl Api {
     /// Executes a transaction. Overwrites the limits in `txn`.
     pub(crate) async fn txn(&self, context: &Context<'_>, mut txn: Txn, idempotency: Option<IdempotencyKey>) -> Written<TxnResult> {
         check_txn(&mut txn, &self.0.config.limits)?;
-        txn.max_response_bytes = self.response_limit(idempotency.as_ref());
-        if self.0.config.as_etcd.is_some() && !only_reads(&txn) {
-            txn.max_response_bytes = txn.max_response_bytes.min(MAX_APPLIED_ANSWER_BYTES);
-        }
-        if idempotency.is_none() && only_reads(&txn) {
+        self.run_txn(context, txn, idempotency).await
+    }
+
+    /// Executes a transaction that [`check_txn`] has accepted.
+    pub(super) async fn run_txn(&self, context: &Context<'_>, mut txn: Txn, idempotency: Option<IdempotencyKey>) -> Written<TxnResult> {
+        if only_reads(&txn) {
+            txn.max_response_bytes = self.response_limit(None);
             return self.read_txn(context, txn).await;
         }
+        txn.max_response_bytes = self.response_limit(idempotency.as_ref()).min(MAX_APPLIED_ANSWER_BYTES);
         let applied = self.write(context, Body::Txn(txn), idempotency, Success::into_txn).await?;
         self.0.access.scans.count(memory_of_txn(&applied.result.responses));
         Ok(applied)
@@ -60,13 +67,11 @@ impl Api {
     async fn read_txn(&self, context: &Context<'_>, txn: Txn) -> Written<TxnResult> {
         let (is_quick, txn) = (reads_few_keys(&txn), Arc::new(txn));
         let read = || async {
-            let requested = txn.clone();
-            let scan = move |reader: &StateReader| reader.read_txn(&requested);
-            let access = &self.0.access;
             if !is_quick {
-                return access.page(context, Request::Txn(&txn), scan, memory_of_read, |read| read).await;
+                return Box::pin(self.scan_txn(context, &txn)).await;
             }
-            self.read_few_keys(context, Request::Txn(&txn), scan, memory_of_read).await
+            let read = |reader: &StateReader| reader.read_txn(&txn);
+            self.read_few_keys(context, Request::Txn(&txn), read, memory_of_read).await
         };
         let (mut revision, mut result) = read().await?;
         // Only the branch that runs can need a quorum.
@@ -82,9 +87,34 @@ impl Api {
         };
         applied.of_kind(Success::into_txn)
     }
+
+    /// The limit on keys counts no deleted keys and no history, so the time bounds the scan. It also stops if the client disconnects.
+    async fn scan_txn(&self, context: &Context<'_>, txn: &Arc<Txn>) -> Result<TxnRead, FailedRequest> {
+        let (client_deadline, max_timeout) = (context.queue_deadline(), self.0.config.limits.max_timeout);
+        let (_running, stopped) = tokio::sync::watch::channel(());
+        let to_read = txn.clone();
+        let read = move |reader: &StateReader, admit: Admit<'_>| {
+            let deadline = client_deadline.unwrap_or_else(|| Instant::now() + max_timeout);
+            let read = reader.read_txn_if(&to_read, &mut |step| match step {
+                TxnStep::Measure => Instant::now() < deadline && stopped.has_changed().is_ok(),
+                TxnStep::Load { bytes } => admit(bytes),
+            })?;
+            if let Some(read) = &read {
+                admit(memory_of_read(read));
+            }
+            Ok(read)
+        };
+        let threads = if range_operations(txn) > MANY_RANGES {
+            Threads::Surveys
+        } else {
+            Threads::Scans
+        };
+        let read = self.0.access.page(context, Request::Txn(txn), threads, read, |read| read).await?;
+        read.ok_or_else(|| Unavailable::Timeout(TimeoutCause::Scan).into())
+    }
 }
 
-fn memory_of_read((_, result): &(u64, Result<Success, CommandError>)) -> u64 {
+fn memory_of_read((_, result): &TxnRead) -> u64 {
     let Ok(Success::Txn(result)) = result else { return 0 };
     memory_of_txn(&result.responses)
 }
@@ -98,17 +128,33 @@ fn memory_of_txn(responses: &[TxnResponse]) -> u64 {
     responses.iter().map(of_response).sum()
 }
 
-/// Returns whether all operations are gets. A nested transaction counts as a write.
-fn only_reads(txn: &Txn) -> bool {
-    let mut ops = txn.then.iter().chain(&txn.or_else);
-    ops.all(|op| matches!(op.body, Some(TxnOpBody::Get(_))))
+/// Returns whether a transaction or one of its nested transactions has a matching operation, in any branch.
+fn has_operation(txn: &Txn, matches: fn(&TxnOpBody) -> bool) -> bool {
+    let mut bodies = txn.then.iter().chain(&txn.or_else).filter_map(|op| op.body.as_ref());
+    bodies.any(|body| matches(body) || matches!(body, TxnOpBody::Txn(nested) if has_operation(nested, matches)))
+}
+
+/// Returns whether no branch can write.
+pub(crate) fn only_reads(txn: &Txn) -> bool {
+    !has_operation(txn, |body| matches!(body, TxnOpBody::Put(_) | TxnOpBody::Delete(_)))
+}
+
+/// Returns whether the response can contain key-values.
+pub(super) fn returns_values(txn: &Txn) -> bool {
+    has_operation(txn, |body| match body {
+        TxnOpBody::Get(_) => true,
+        TxnOpBody::Put(put) => put.want_prev,
+        TxnOpBody::Delete(delete) => delete.want_prev,
+        TxnOpBody::Txn(_) => false,
+    })
 }
 
 /// Returns the highest revision that a get of a read-only transaction names.
 fn highest_revision(txn: &Txn) -> Option<u64> {
-    let revision_of = |op: &TxnOp| {
-        let Some(TxnOpBody::Get(get)) = &op.body else { return None };
-        get.revision
+    let revision_of = |op: &TxnOp| match op.body.as_ref()? {
+        TxnOpBody::Get(get) => get.revision,
+        TxnOpBody::Txn(nested) => highest_revision(nested),
+        TxnOpBody::Put(_) | TxnOpBody::Delete(_) => None,
     };
     txn.then.iter().chain(&txn.or_else).filter_map(revision_of).max()
 }
@@ -122,7 +168,7 @@ fn reads_few_keys(txn: &Txn) -> bool {
 }
 
 /// Returns the size limit of the key-values in the response to a write.
-fn max_response_bytes(limits: &LimitsConfig) -> u64 {
+pub(super) fn max_response_bytes(limits: &LimitsConfig) -> u64 {
     MAX_ANSWER_BYTES.max(limits.max_request_bytes).max(limits.max_value_bytes)
 }
 
@@ -181,9 +227,75 @@ impl TxnLengths {
 /// Validates a transaction and sets the limits for apply.
 pub(crate) fn check_txn(txn: &mut Txn, limits: &LimitsConfig) -> Result<(), RequestError> {
     check_level(txn, limits, limits.max_txn_ops, MAX_TXN_DEPTH)?;
+    if !only_reads(txn) {
+        check_ranges(txn, limits.max_txn_range_ops)?;
+    }
     txn.max_response_bytes = max_response_bytes(limits);
     txn.max_keys = MAX_KEYS.max(limits.max_range_delete);
     Ok(())
+}
+
+/// Bounds the work of apply that the size of the request does not bound. Apply itself counts only the keys that exist, and a change of its
+/// limits would change the result of entries in old logs.
+fn check_ranges(txn: &Txn, max: usize) -> Result<(), RequestError> {
+    let count = range_operations(txn);
+    if count > max {
+        return Err(RequestError::TooManyRangeOperations { count, max });
+    }
+    let mut comparisons = Vec::new();
+    collect_scanning_comparisons(txn, &mut comparisons);
+    if comparisons.len() > max {
+        let count = deepest_overlap(&comparisons);
+        if count > max {
+            return Err(RequestError::TooManyRangeComparisons { count, max });
+        }
+    }
+    Ok(())
+}
+
+/// Returns the highest number of gets and deletes of ranges that can run. A put that keeps its value also costs more than its size.
+fn range_operations(txn: &Txn) -> usize {
+    let of_operation = |op: &TxnOp| match &op.body {
+        Some(TxnOpBody::Get(get)) => usize::from(!get.span.is_single()),
+        Some(TxnOpBody::Delete(delete)) => usize::from(!delete.span.is_single()),
+        Some(TxnOpBody::Put(put)) => usize::from(put.keep_value),
+        Some(TxnOpBody::Txn(nested)) => range_operations(nested),
+        None => 0,
+    };
+    let of_branch = |branch: &[TxnOp]| branch.iter().map(of_operation).sum::<usize>();
+    of_branch(&txn.then).max(of_branch(&txn.or_else))
+}
+
+fn collect_scanning_comparisons<'a>(txn: &'a Txn, found: &mut Vec<&'a Compare>) {
+    found.extend(
+        txn.compare
+            .iter()
+            .filter(|compare| compare.span.is_some() || compare.orders_values()),
+    );
+    for op in txn.then.iter().chain(&txn.or_else) {
+        if let Some(TxnOpBody::Txn(nested)) = &op.body {
+            collect_scanning_comparisons(nested, found);
+        }
+    }
+}
+
+/// Returns the highest number of comparisons that visit the same key. Disjoint ranges together cost as much as one, and a sync compares
+/// each range between two keys with a lease. The order of a single value counts for all keys.
+fn deepest_overlap(comparisons: &[&Compare]) -> usize {
+    let spans = || comparisons.iter().filter_map(|compare| compare.span.as_ref());
+    let starts = spans().filter(|span| !span.is_empty()).map(|span| (&span.start, true));
+    let ends = spans()
+        .filter(|span| !span.is_empty())
+        .filter_map(|span| Some((span.end.as_ref()?, false)));
+    let mut bounds = Vec::from_iter(starts.chain(ends));
+    // An end precedes a start at the same key.
+    bounds.sort_unstable();
+    let (mut depth, mut deepest) = (0, 0);
+    for (_, is_start) in bounds {
+        depth = if is_start { depth + 1 } else { depth - 1 };
+        deepest = deepest.max(depth);
+    }
+    deepest + comparisons.len() - spans().count()
 }
 
 /// Validates one nesting level.
@@ -257,6 +369,7 @@ mod tests {
         LimitsConfig {
             max_value_bytes: 8,
             max_txn_ops: 3,
+            max_txn_range_ops: 3,
             max_request_bytes: 1 << 20,
             max_range_delete: 100,
             max_stream: second,

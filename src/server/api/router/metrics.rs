@@ -496,6 +496,11 @@ impl Scrape {
                 "Number of writes that the quota of a prefix rejected",
                 metrics.quota_rejections,
             ),
+            (
+                "store_records_read",
+                "Number of records that requests, apply and background work have read from the store",
+                metrics.records_read,
+            ),
             ("wal_syncs", "Number of syncs of the write-ahead log", self.status.node.wal_syncs),
             (
                 "wal_entries",

@@ -84,24 +84,12 @@ impl<T: DeserializeOwned> FromRequest<HandlerState> for Command<T> {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, state: &HandlerState) -> Result<Self, ApiError> {
-        let RawCommand(body, idempotency) = RawCommand::from_request(request, state).await?;
-        Ok(Command(json::parse(&body)?, idempotency))
-    }
-}
-
-/// Like [`Command`], for a handler that parses the body.
-pub(crate) struct RawCommand(pub(crate) Bytes, pub(crate) Option<IdempotencyKey>);
-
-impl FromRequest<HandlerState> for RawCommand {
-    type Rejection = ApiError;
-
-    async fn from_request(request: Request, state: &HandlerState) -> Result<Self, ApiError> {
         let (mut parts, body) = request.into_parts();
         Unconditional::from_request_parts(&mut parts, state).await?;
         let idempotency = Idempotency::from_request_parts(&mut parts, state).await?;
         let RawBody(body) = RawBody::from_request(Request::from_parts(parts, body), state).await?;
         let idempotency = idempotency.key_for(None, &body);
-        Ok(RawCommand(body, idempotency))
+        Ok(Command(json::parse(&body)?, idempotency))
     }
 }
 
@@ -146,9 +134,10 @@ async fn receive(request: &mut Request, state: &RequestState, max_bytes: u64, to
         deadline: state.deadline,
     };
     let begun = Instant::now();
-    let body = body::read(request.body_mut(), limits, too_large).await;
+    let mut upload = state.app.api.upload();
+    let body = body::read(request.body_mut(), limits, too_large, |bytes| upload.grow_to(bytes)).await;
     state.measurements.stages.note(|times| times.receive = begun.elapsed());
-    let body = body?;
+    let body = upload.attach(body?)?;
     // A form starts with its boundary. Storing it would add the boundary and the part headers to the value.
     if body.starts_with(b"--") && is_multipart_form(request.headers()) {
         let detail = "`multipart/form-data` is not supported: send the file as the request body (`curl --data-binary @FILE`)";

@@ -14,7 +14,7 @@ mod headers;
 mod path;
 mod query;
 
-pub(crate) use self::body::{Command, Description, EmptyBody, JsonBody, LoginBody, RawBody, RawCommand, Value};
+pub(crate) use self::body::{Command, Description, EmptyBody, JsonBody, LoginBody, RawBody, Value};
 pub(crate) use self::headers::{AcceptedForm, Idempotency, Unconditional};
 pub(crate) use self::path::{Key, LeaseId, MemberId, Name, Placeholder, TokenId};
 pub(crate) use self::query::{FromQuery, NoQuery, Query, Reader, Requester};

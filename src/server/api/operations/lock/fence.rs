@@ -3,8 +3,6 @@
 //! A read finds the holder with the token. The write then runs as a nested transaction, under the comparison that this entry still exists.
 
 use bytes::Bytes;
-use metcd_core::state::command::Body;
-use metcd_core::state::outcome::Success;
 
 use super::{Dialect, LockError, compare, existence_of, get, last_read, operations, require_success, txn};
 use crate::api::operations::txn::check_txn;
@@ -38,11 +36,10 @@ impl Api {
         let queue = self.queue(context, &fence.name, Dialect::Native, 0).await?;
         let is_held = existence_of(queue.holder_with(fence.token), &queue, idempotency.as_ref())?;
         let outer = Txn {
-            max_response_bytes: inner.max_response_bytes,
             max_keys: inner.max_keys,
             ..txn(vec![is_held], vec![TxnOpBody::Txn(inner)])
         };
-        let written = self.write(context, Body::Txn(outer), idempotency, Success::into_txn).await?;
+        let written = self.run_txn(context, outer, idempotency).await?;
         convert(require_success(written)?, |mut outer| match outer.responses.pop() {
             Some(TxnResponse::Txn { succeeded, responses }) => Ok(TxnResult { succeeded, responses }),
             Some(_) | None => Err(RequestError::Internal),

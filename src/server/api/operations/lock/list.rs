@@ -8,7 +8,7 @@ use metcd_core::state::reader::{ReadError, StateReader};
 
 use super::{Queue, read_queue};
 use crate::api::operations::request::Request;
-use crate::api::operations::scans::memory_of;
+use crate::api::operations::scans::{Admit, Threads, memory_of};
 use crate::api::operations::{Api, Context, FailedRequest, KeySpan};
 
 /// A page ends early when its keys and values exceed this size.
@@ -36,7 +36,7 @@ impl Api {
         values: usize,
     ) -> Result<LockPage, FailedRequest> {
         let span = KeySpan::prefix(&prefix);
-        let scan = move |reader: &StateReader| {
+        let scan = move |reader: &StateReader, admit: Admit<'_>| {
             let pin = reader.pin(None)?;
             let mut names = names(reader, |name| name.starts_with(&prefix) && *name > *after)?.into_iter();
             let (mut queues, mut bytes) = (Vec::new(), 0);
@@ -48,14 +48,17 @@ impl Api {
                 bytes += queue.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum::<usize>();
                 queues.extend((!queue.entries.is_empty()).then_some(queue));
             }
+            admit(memory_of(queues.iter().flat_map(|queue| &queue.entries)));
             Ok(LockPage {
                 revision: pin.revision,
                 queues,
                 more: names.next().is_some(),
             })
         };
-        let memory = |page: &LockPage| memory_of(page.queues.iter().flat_map(|queue| &queue.entries));
-        self.0.access.page(context, Request::Range(&span), scan, memory, |page| page).await
+        self.0
+            .access
+            .page(context, Request::Range(&span), Threads::Scans, scan, |page| page)
+            .await
     }
 }
 

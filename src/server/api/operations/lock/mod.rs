@@ -369,18 +369,28 @@ fn key_of(name: &[u8], id: u64) -> Bytes {
 
 /// Reads a queue at a pinned revision.
 fn read_queue(reader: &StateReader, name: Bytes, revision: u64, values: usize) -> Result<WholeQueue, ReadError> {
+    // The name can also be a prefix of any number of other keys.
+    const CHILDREN_AT_ONCE: usize = 1000;
     let range = RangeQuery {
         revision: Some(revision),
         keys_only: true,
+        limit: CHILDREN_AT_ONCE,
         ..RangeQuery::of(span_of(&name))
     };
-    let children = FolderQuery {
+    let mut children = FolderQuery {
         prefix_len: range.span.start.len(),
         delimiter: b"/".to_vec(),
         range,
     };
-    let mut entries = reader.folders(&children)?.kvs;
-    entries.retain(is_entry);
+    let mut entries = Vec::new();
+    loop {
+        let page = reader.folders(&children)?;
+        entries.extend(page.kvs.into_iter().filter(is_entry));
+        children.range.after = page.next;
+        if children.range.after.is_none() {
+            break;
+        }
+    }
     entries.sort_by_key(|entry| entry.create_revision);
     let (mut with_values, mut bytes) = (0, 0);
     for entry in entries.iter_mut().take(values) {

@@ -252,7 +252,7 @@ fn a_higher_limit_is_advised_only_if_the_setting_can_have_it() {
     let server = Server::start_with(&["--set=limits.max_txn_ops=128"]);
     sync(&server, &numbered(300, "1"), &[]).reports(1, &["Raise the limit", "--batches"]);
     let failed = sync(&server, &numbered(10_001, "1"), &[]);
-    failed.reports(1, &["No setting permits", "--batches"]);
+    failed.reports(1, &["Instead, give up the atomicity with --batches"]);
     assert_lacks(&failed.stderr, &["aise"]);
 }
 

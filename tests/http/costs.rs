@@ -120,6 +120,7 @@ fn table(Aged { lease, deletion, queue, last, lock_token, election_token, leader
     let with_put = |operation: &Value, times| json!({"then": ([repeated(times, |_| operation.clone()), vec![put.clone()]].concat())});
     let compare = |op: &str| json!({"key": "big/001", "target": "value", "op": op, "value": "a"});
     let compared = |op, times| json!({"compare": repeated(times, |_| compare(op)), "then": [put]});
+    let of_all_values = json!({"prefix": "big/", "target": "value", "op": ">", "value": ""});
     let puts = json!({"then": repeated(10_000, |key| json!({"put": {"key": format!("new/{key}"), "value": "1"}}))});
     let etcd_put = json!({"request_put": {"key": base64("report")}});
     let etcd_count = json!({"request_range": of_prefix("jobs/", json!({"count_only": true, "revision": queue}))});
@@ -192,6 +193,8 @@ fn table(Aged { lease, deletion, queue, last, lock_token, election_token, leader
         row("POST /v1/txn", with_json("/v1/txn?timeout=1s", &json!({"then": repeated(10_000, |_| count.clone())})), 504, 32, 5000 * 6 * JOBS),
         row("POST /v1/txn", with_json("/v1/txn", &compared("!=", 10_000)), 200, 32, 10_000 + FEW),
         row("POST /v1/txn", with_json("/v1/txn", &compared(">", 10_000)), 400, 32, FEW),
+        row("POST /v1/txn", with_json("/v1/txn", &json!({"compare": [of_all_values]})), 200, 16, 4 * BIG_VALUES),
+        row("POST /v1/txn", with_json("/v1/txn?timeout=1s", &json!({"compare": repeated(9_000, |_| of_all_values.clone())})), 504, 32, 2000 * BIG_VALUES),
         row("POST /v1/txn", with_json("/v1/txn", &puts), 200, 48, 4 * 10_000),
         row("KV/Txn", Grpc(etcd_counts(128)), 0, 16, 128 * 6 * JOBS),
         row("KV/Txn", Grpc(etcd_counts(9_999)), 3, 32, FEW),

@@ -31,7 +31,7 @@ pub(in crate::cli) enum Attempt {
 /// The rejection of a transaction that exceeds a limit.
 pub(in crate::cli) struct Excess {
     pub(in crate::cli) error: ClientError,
-    /// The transaction is within the maximum of each setting.
+    /// The transaction is within the maximum of each setting, which only etcd's flags can exceed.
     can_fit: bool,
 }
 
@@ -40,7 +40,7 @@ impl Excess {
     pub(in crate::cli) fn with_advice(&self, alternative: &str) -> String {
         match self.can_fit {
             true => format!("{}. Raise the limit, or {alternative}", self.error),
-            false => format!("{}. No setting permits such a transaction, so {alternative}", self.error),
+            false => format!("{}. Instead, {alternative}", self.error),
         }
     }
 }

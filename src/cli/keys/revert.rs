@@ -6,6 +6,7 @@ use clap::Args;
 use metcd_client::v1::EventKind;
 use metcd_client::{ClientError, HistoryOptions, Range};
 
+use super::history::one_change;
 use crate::cli::CliError;
 use crate::cli::changes::batch::has_revision;
 use crate::cli::changes::compare::{Difference, readable_ranges};
@@ -111,6 +112,15 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
                 continue;
             }
             Err(error) if matches!(error.code(), Some("revision_too_large" | "response_too_large" | "quota_exceeded")) => {
+                // If the revision has not changed this range, the page starts with an earlier one.
+                let without_values = HistoryOptions {
+                    before: options.before,
+                    ..one_change()
+                };
+                let page = session.client.history(&range, &without_values).await;
+                if page.is_ok_and(|page| page.changes.iter().all(|change| change.revision != revision)) {
+                    continue;
+                }
                 return Err(CliError::Failed(format!(
                     "revision {revision} is too large for a revert, so nothing was written: {}",
                     restore_advice(session, revision)

@@ -14,6 +14,9 @@ pub enum StateError {
     /// A snapshot replaced the state during a read. The read can be retried.
     #[error("state: replaced by a snapshot during the read")]
     Replaced,
+    /// The caller of a read has stopped it.
+    #[error("state: the read was stopped")]
+    Stopped,
     /// An entry needs a newer feature level than this build has.
     #[error("state: entry {index} needs feature level {level}, this build has {own}: upgrade this member")]
     TooNew {

@@ -308,6 +308,7 @@ impl<'a> Batch<'a> {
             decompressed: &self.decompressed,
             gaps: &self.gaps,
             pulse: self.pulse,
+            must_stop: &|| false,
             max_bytes: u64::MAX,
         }
     }

@@ -71,6 +71,8 @@ pub(in crate::state) struct Keyspace<'a> {
     pub(in crate::state) gaps: &'a Gaps,
     /// Reports progress during a long scan.
     pub(in crate::state) pulse: &'a dyn Fn(),
+    /// Ends a read before its next range or row. Apply never stops.
+    pub(in crate::state) must_stop: &'a dyn Fn() -> bool,
     /// The memory for selected keys. Apply has no limit, because its results must not depend on the member.
     pub(in crate::state) max_bytes: u64,
 }
@@ -128,6 +130,15 @@ impl<'a> Keyspace<'a> {
         Ok(kv)
     }
 
+    /// Like [`load`](Self::load), but keeps no decompressed copy.
+    pub(in crate::state) fn load_once(&self, current: &Current) -> Result<KeyValue, StateError> {
+        key_value(current.version.revision, &share(self.row(current)?))
+    }
+
+    fn check_stop(&self) -> Result<(), StateError> {
+        if (self.must_stop)() { Err(StateError::Stopped) } else { Ok(()) }
+    }
+
     /// Loads the keys, without their values if `keys_only` is set.
     pub(in crate::state) fn load_all(&self, keys: Vec<(Bytes, Current)>, keys_only: bool) -> Result<Vec<KeyValue>, StateError> {
         let load = |(key, current): (Bytes, Current)| match keys_only {
@@ -138,6 +149,7 @@ impl<'a> Keyspace<'a> {
     }
 
     fn row(&self, current: &Current) -> Result<Arc<[u8]>, StateError> {
+        self.check_stop()?;
         match &current.row {
             Some(row) => Ok(row.clone()),
             None => kv::row_of(self.store, &current.version)?.ok_or_else(|| missing_row(&current.version)),
@@ -160,6 +172,7 @@ impl<'a> Keyspace<'a> {
     /// on batch boundaries.
     pub(in crate::state) fn count_within(&self, span: &KeySpan, max: u64) -> Result<u64, StateError> {
         (self.pulse)();
+        self.check_stop()?;
         let replaced = self.changed_in(span).filter(|(_, pending)| pending.is_live_in_store).count() as u64;
         let pending = self.changed_in(span).filter(|(_, pending)| !pending.version.is_tombstone).count() as u64;
         let in_store = self
@@ -170,6 +183,7 @@ impl<'a> Keyspace<'a> {
 
     /// The first `limit` live keys of the span in order.
     pub(in crate::state) fn list(&self, span: &KeySpan, is_descending: bool, limit: usize) -> Result<Vec<(Bytes, Current)>, StateError> {
+        self.check_stop()?;
         // Stored versions of changed keys are stale, so read one extra key per change.
         let from_store = limit.saturating_add(self.changed_in(span).count());
         let from_store = from_store.min(usize::try_from(self.max_bytes / CHOSEN_KEY_BYTES + 1).unwrap_or(usize::MAX));

@@ -191,7 +191,7 @@ pub(in crate::state) fn decide<'a>(keys: Keyspace<'_>, txn: &'a Txn, bounds: &mu
 fn holds(keys: Keyspace<'_>, compare: &Compare, bounds: &mut Bounds) -> Result<bool, Stop> {
     let Some(span) = &compare.span else {
         let current = keys.current(&compare.key, &mut Vec::new())?;
-        return Ok(holds_for(keys, compare, current.as_ref())?);
+        return Ok(holds_for(keys, compare, current.as_ref(), bounds)?);
     };
     let limit = bounds.keys_left().min(bounds.max_effort / EXAMINED_KEY);
     let limit = usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1);
@@ -202,17 +202,17 @@ fn holds(keys: Keyspace<'_>, compare: &Compare, bounds: &mut Bounds) -> Result<b
         bounds.charge_values(&found)?;
     }
     if found.is_empty() {
-        return Ok(holds_for(keys, compare, None)?);
+        return Ok(holds_for(keys, compare, None, bounds)?);
     }
     for (_, current) in &found {
-        if !holds_for(keys, compare, Some(current))? {
+        if !holds_for(keys, compare, Some(current), bounds)? {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn holds_for(keys: Keyspace<'_>, compare: &Compare, current: Option<&Current>) -> Result<bool, StateError> {
+fn holds_for(keys: Keyspace<'_>, compare: &Compare, current: Option<&Current>, bounds: &Bounds) -> Result<bool, StateError> {
     let number = |pick: fn(&Version) -> u64| {
         if compare.is_negative {
             Ordering::Greater
@@ -225,6 +225,8 @@ fn holds_for(keys: Keyspace<'_>, compare: &Compare, current: Option<&Current>) -
             None => return Ok(false),
             // A test for equality loads no more bytes than its request has.
             Some(current) if !compare.orders_values() && current.version.value_len != compare.value.len() as u64 => Ordering::Less,
+            // Without a limit on the effort, the copies could add up to the whole store.
+            Some(current) if !bounds.is_effort_limited() => keys.load_once(current)?.value.cmp(&compare.value),
             Some(current) => keys.load(current)?.value.cmp(&compare.value),
         },
         CompareTarget::Version => number(|version| version.version),

@@ -13,18 +13,11 @@ use crate::state::mvcc::txn::{self, Bounds, Puts, Stop};
 
 /// Like a page of a list, a response up to this size is also possible on a full member.
 const UNCHECKED_BYTES: u64 = 16 << 20;
+/// A response exists as key-values, which exceed the size of short ones, and in its encoding.
+const RESPONSE_COPIES: u64 = 3;
 
 /// The revision and the result of a read-only transaction.
 pub type TxnRead = (u64, Result<Success, CommandError>);
-
-/// The next step of a read-only transaction.
-#[derive(Debug, Clone, Copy)]
-pub enum TxnStep {
-    /// Visits the keys of one operation.
-    Measure,
-    /// Loads the whole response.
-    Load { bytes: u64 },
-}
 
 /// Parameters of a range read.
 #[derive(Debug, Clone, PartialEq)]
@@ -116,21 +109,25 @@ impl StateReader {
 
     /// Executes a read-only transaction. Returns the revision of the read and the result.
     pub fn read_txn(&self, txn: &Txn) -> Result<TxnRead, ReadError> {
-        let read = self.read_txn_if(txn, &mut |_| true)?;
-        read.ok_or_else(|| StateError::Corrupt("a transaction stopped without a reason".into()).into())
+        self.read_txn_if(txn, &|| false, &mut |_| true)
     }
 
-    /// Like [`read_txn`](Self::read_txn), and asks `proceed` between its steps. Returns `None` if that returns `false`.
-    pub fn read_txn_if(&self, txn: &Txn, proceed: &mut dyn FnMut(TxnStep) -> bool) -> Result<Option<TxnRead>, ReadError> {
+    /// Like [`read_txn`](Self::read_txn), but fails with [`StateError::Stopped`] when `must_stop` is true. `admit` gets the size of the
+    /// response before it is loaded. If it returns `false`, the result has no responses.
+    pub fn read_txn_if(&self, txn: &Txn, must_stop: &dyn Fn() -> bool, admit: &mut dyn FnMut(u64) -> bool) -> Result<TxnRead, ReadError> {
         let pin = self.pin(None)?;
-        let result = self.read_txn_at(txn, pin.revision, proceed);
+        let nothing = Default::default();
+        let keys = Keyspace {
+            must_stop,
+            ..self.keys_at(pin.revision, &nothing)
+        };
+        let result = self.read_txn_in(keys, txn, admit);
         pin.check()?;
-        Ok(Stop::split(result)?.transpose().map(|result| (pin.revision, result)))
+        Ok((pin.revision, Stop::split(result)?))
     }
 
-    fn read_txn_at(&self, txn: &Txn, at: u64, proceed: &mut dyn FnMut(TxnStep) -> bool) -> Result<Option<Success>, Stop> {
-        let nothing = Default::default();
-        let keys = self.keys_at(at, &nothing);
+    fn read_txn_in(&self, keys: Keyspace<'_>, txn: &Txn, admit: &mut dyn FnMut(u64) -> bool) -> Result<Success, Stop> {
+        let at = keys.at;
         let mut bounds = Bounds::of(txn);
         let path = txn::decide(keys, txn, &mut bounds)?;
         let operations = path.operations();
@@ -143,23 +140,16 @@ impl StateReader {
             Err(ReadError::RevisionTooLarge { max_value_bytes: max, .. }) => return Err(CommandError::ResponseTooLarge { max }.into()),
             Err(ReadError::State(error)) => return Err(error.into()),
         };
-        let puts = Puts::of(&operations);
-        for operation in operations.chunks(1) {
-            if !proceed(TxnStep::Measure) {
-                return Ok(None);
-            }
-            txn::check_reads(keys, operation, &puts, &mut bounds)?;
-        }
+        txn::check_reads(keys, &operations, &Puts::of(&operations), &mut bounds)?;
         let bytes = bounds.response_bytes();
-        check_memory(bytes, self.max_selected_bytes.max(UNCHECKED_BYTES)).map_err(StateError::from)?;
-        if !proceed(TxnStep::Load { bytes }) {
-            return Ok(None);
+        if bytes > UNCHECKED_BYTES {
+            check_memory(RESPONSE_COPIES * bytes, self.max_selected_bytes).map_err(StateError::from)?;
         }
-        let responses = txn::read(keys, &path)?;
-        Ok(Some(Success::Txn(TxnResult {
+        let responses = if admit(bytes) { txn::read(keys, &path)? } else { Vec::new() };
+        Ok(Success::Txn(TxnResult {
             succeeded: path.succeeded,
             responses,
-        })))
+        }))
     }
 
     pub(in crate::state) fn load(&self, hits: Vec<Hit>, keys_only: bool) -> Result<Vec<KeyValue>, ReadError> {
@@ -187,6 +177,7 @@ impl StateReader {
             decompressed,
             gaps,
             pulse: &|| {},
+            must_stop: &|| false,
             max_bytes: self.max_selected_bytes,
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::quota::dead_bytes_at;
-pub use super::range::{RangePage, RangeQuery, TxnRead, TxnStep};
+pub use super::range::{RangePage, RangeQuery, TxnRead};
 use crate::kv_store::Table;
 pub use crate::state::error::ReadError;
 use crate::state::log::LogPosition;

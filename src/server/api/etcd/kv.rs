@@ -109,8 +109,10 @@ impl Handlers {
         context.consistency = call.read(txn::is_serializable(&request)).consistency;
         let txn = txn::txn(request, self.config.limits.max_txn_ops)?;
         size?;
-        turn.end_if_read_only(&self.api, &txn).map_err(error::of)?;
-        let applied = self.api.txn(&context, txn, None).await.map_err(error::rejected_change)?;
+        turn.begin(&self.api, &txn).map_err(error::rejected_change)?;
+        let applied = self.api.txn(&context, txn, None).await;
+        turn.end(applied.as_ref().err().map(|failed| &failed.rejection));
+        let applied = applied.map_err(error::rejected_change)?;
         Ok(ResponseFrames::One(frame(&TxnResponse {
             header: self.header(applied.revision),
             ..txn::answer(applied.result, applied.revision)

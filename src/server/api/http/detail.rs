@@ -132,7 +132,7 @@ fn of_rejection(rejection: &RequestError) -> String {
         RequestError::QueueFull => "the proposal queue is full (`raft.proposal_queue`): retry later".to_owned(),
         RequestError::TooManyLogins => "too many password checks are pending: retry later, or authenticate with a token".to_owned(),
         RequestError::TooManyScans => {
-            "too many lists or large requests are in progress: retry later, or with a longer `timeout`".to_owned()
+            "too many lists or large requests are in progress: retry later. A list waits until its `timeout`".to_owned()
         }
         RequestError::TooManyRecordings => "too many requests measure the load of this member: retry later".to_owned(),
         RequestError::TooManyLeases { max } => format!(

@@ -21,7 +21,7 @@ use super::params::{Params, lease_id};
 use super::respond;
 use super::span;
 use super::state::App;
-use crate::api::{self, Compare, CompareOp, CompareTarget, DeleteRange, Fence, KeySpan, Put, SortBy, TxnGet};
+use crate::api::{self, Compare, CompareOp, CompareTarget, DeleteRange, Fence, KeySpan, LockError, Put, SortBy, TxnGet};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -141,7 +141,6 @@ pub(crate) async fn txn(
     let (api, mut context) = (&app.api, caller.context());
     let mut turn = api.txn_turn(&mut context, count_objects(&body)).await?;
     let txn = parse(&body, app.config.limits.max_txn_ops)?;
-    turn.end_if_read_only(api, &txn)?;
     // The response then reports that the key was ignored.
     let idempotency = if api::only_reads(&txn) {
         None
@@ -150,10 +149,16 @@ pub(crate) async fn txn(
     };
     api::changes_each_key_once(&txn)?;
     let shape = Shape::of(&txn);
+    turn.begin(api, &txn)?;
     let applied = match &fence {
-        None => api.txn(&context, txn, idempotency).await?,
-        Some(fence) => Box::pin(api.fenced_txn(&context, fence, txn, idempotency)).await?,
+        None => api.txn(&context, txn, idempotency).await.map_err(LockError::Failed),
+        Some(fence) => Box::pin(api.fenced_txn(&context, fence, txn, idempotency)).await,
     };
+    turn.end(match &applied {
+        Err(LockError::Failed(failed)) => Some(&failed.rejection),
+        Ok(_) | Err(_) => None,
+    });
+    let applied = applied?;
     let body = response::encode(applied.revision, &applied.result, &shape);
     Ok(respond::applied(&applied, respond::with_body(StatusCode::OK, respond::JSON, body)))
 }

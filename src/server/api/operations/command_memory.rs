@@ -72,7 +72,7 @@ pub(super) async fn wait_while_available<T>(
 }
 
 /// After a timeout or a disconnect, a command can still be applied. Its permit then ends with a later command that has no effect.
-fn hold_until_settled(node: Node, permit: OwnedSemaphorePermit) -> Sender<()> {
+pub(super) fn hold_until_settled(node: Node, permit: OwnedSemaphorePermit) -> Sender<()> {
     let (settled, is_settled) = oneshot::channel();
     tokio::spawn(async move {
         if is_settled.await.is_err() {
@@ -198,7 +198,7 @@ async fn measure_deletions(node: &Node, body: &Body) -> Result<u64, FailedReques
     } else {
         usize::from(matches!(body, Body::DeleteRange(_)))
     };
-    let returns_much = matches!(body, Body::DeleteRange(delete) if can_return_much(delete));
+    let returns_much = ranges > 0 && !large_results(body).0.is_empty();
     if ranges == 0 || (ranges <= FEW_KEYS && !returns_much && !node.shared().store.keeps_records()) {
         return Ok(bytes_to_delete(node.reader(), body));
     }
@@ -219,8 +219,8 @@ fn range_deletions(txn: &Txn) -> usize {
 fn bytes_to_delete(reader: &StateReader, body: &Body) -> u64 {
     match body {
         Body::Delete(_) => DELETED_KEY_BYTES,
-        Body::DeleteRange(delete) => measure_range(reader, delete).0 + measure_previous_values(reader, delete),
-        Body::Txn(txn) => measure_transaction(reader, txn, key_limit(txn)).0,
+        Body::DeleteRange(delete) => measure_range(reader, delete).0 + measure_previous_values(reader, body),
+        Body::Txn(txn) => measure_transaction(reader, txn, key_limit(txn)).0 + measure_previous_values(reader, body),
         Body::LeaseRevoke(revoke) => match reader.count_lease_keys(revoke.id, usize::MAX) {
             count @ ..=MAX_ATOMIC_KEYS => count as u64 * DELETED_KEY_BYTES,
             // Such a lease is deleted in steps.
@@ -252,17 +252,37 @@ fn measure_transaction(reader: &StateReader, txn: &Txn, max_keys: u64) -> (u64, 
     (then.0.max(or_else.0), then.1.min(or_else.1))
 }
 
-fn can_return_much(delete: &DeleteRange) -> bool {
-    delete.want_prev && delete.max_response_bytes > MAX_ANSWER_BYTES && !delete.span.is_single()
+/// Returns the deletions that can return more than the usual limit, as with etcd's command line, and their limit.
+fn large_results(body: &Body) -> (Vec<&DeleteRange>, u64) {
+    fn collect<'a>(txn: &'a Txn, deletes: &mut Vec<&'a DeleteRange>) {
+        for op in txn.then.iter().chain(&txn.or_else) {
+            match &op.body {
+                Some(TxnOpBody::Delete(delete)) => deletes.push(delete),
+                Some(TxnOpBody::Txn(nested)) => collect(nested, deletes),
+                Some(TxnOpBody::Get(_) | TxnOpBody::Put(_)) | None => {}
+            }
+        }
+    }
+    let (mut deletes, mut max_bytes) = (Vec::new(), 0);
+    if let Body::DeleteRange(delete) = body {
+        deletes.push(delete);
+        max_bytes = delete.max_response_bytes;
+    } else if let Body::Txn(txn) = body
+        && txn.max_response_bytes > MAX_ANSWER_BYTES
+    {
+        collect(txn, &mut deletes);
+        max_bytes = txn.max_response_bytes;
+    }
+    deletes.retain(|delete| max_bytes > MAX_ANSWER_BYTES && delete.want_prev && !delete.span.is_single());
+    (deletes, max_bytes)
 }
 
-/// With etcd's command line, a deletion can return most of the store, and each member loads these values at once.
-fn measure_previous_values(reader: &StateReader, delete: &DeleteRange) -> u64 {
-    if !can_return_much(delete) {
-        return 0;
-    }
+/// Each member loads the previous values of a deletion at once.
+fn measure_previous_values(reader: &StateReader, body: &Body) -> u64 {
+    let (deletes, max_bytes) = large_results(body);
     // The read fails while a snapshot replaces the state.
-    let (bytes, _) = reader.memory_of(&RangeQuery::of(delete.span.clone())).unwrap_or_default();
+    let measure = |delete: &DeleteRange| reader.memory_of(&RangeQuery::of(delete.span.clone())).unwrap_or_default().0;
+    let bytes = deletes.into_iter().map(measure).sum::<u64>().min(max_bytes);
     if bytes > MAX_ANSWER_BYTES { bytes } else { 0 }
 }
 

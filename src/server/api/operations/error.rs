@@ -205,6 +205,7 @@ impl From<ReadError> for FailedRequest {
             ReadError::Compacted { compacted_revision } => RequestError::State(CommandError::Compacted { compacted_revision }),
             ReadError::FutureRevision { current, .. } => RequestError::State(CommandError::FutureRevision { current }),
             ReadError::RevisionTooLarge { revision, max_value_bytes } => RequestError::RevisionTooLarge { revision, max_value_bytes },
+            ReadError::State(StateError::Stopped) => RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Scan)),
             ReadError::State(StateError::Replaced) => RequestError::not_ready("this member is installing a snapshot"),
             ReadError::State(StateError::Store(cause)) if cause.is_fault_of_disk() => {
                 RequestError::Unavailable(Unavailable::of_failed_read())

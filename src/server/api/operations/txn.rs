@@ -9,16 +9,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use metcd_core::state::command::{Body, Compare, Txn, TxnOp, TxnOpBody};
 use metcd_core::state::outcome::{CommandError, Success, TxnResponse, TxnResult};
-use metcd_core::state::reader::{StateReader, TxnRead, TxnStep};
+use metcd_core::state::reader::{StateReader, TxnRead};
 use metcd_setup::config::{ETCD_RESPONSE_BYTES, LimitsConfig};
 use tokio::time::Instant;
 
+use super::Api;
 use super::context::{Context, IdempotencyKey, WriteResult, Written};
 use super::error::{FailedRequest, RequestError, TxnList};
 use super::kv::{check_key, check_put};
 use super::request::Request;
 use super::scans::{Admit, Threads, memory_of};
-use super::{Api, TimeoutCause, Unavailable};
 
 /// Size limit of all get results in a transaction, equal to that of a list page. Larger request or value limits raise it.
 pub(super) const MAX_ANSWER_BYTES: u64 = 16 << 20;
@@ -95,22 +95,19 @@ impl Api {
         let to_read = txn.clone();
         let read = move |reader: &StateReader, admit: Admit<'_>| {
             let deadline = client_deadline.unwrap_or_else(|| Instant::now() + max_timeout);
-            let read = reader.read_txn_if(&to_read, &mut |step| match step {
-                TxnStep::Measure => Instant::now() < deadline && stopped.has_changed().is_ok(),
-                TxnStep::Load { bytes } => admit(bytes),
-            })?;
-            if let Some(read) = &read {
-                admit(memory_of_read(read));
-            }
+            let must_stop = || Instant::now() >= deadline || stopped.has_changed().is_err();
+            let read = reader.read_txn_if(&to_read, &must_stop, admit)?;
+            admit(memory_of_read(&read));
             Ok(read)
         };
-        let threads = if range_operations(txn) > MANY_RANGES {
+        let mut comparisons = Vec::new();
+        collect_scanning_comparisons(txn, &mut comparisons);
+        let threads = if range_operations(txn) + comparisons.len() > MANY_RANGES {
             Threads::Surveys
         } else {
             Threads::Scans
         };
-        let read = self.0.access.page(context, Request::Txn(txn), threads, read, |read| read).await?;
-        read.ok_or_else(|| Unavailable::Timeout(TimeoutCause::Scan).into())
+        self.0.access.page(context, Request::Txn(txn), threads, read, |read| read).await
     }
 }
 

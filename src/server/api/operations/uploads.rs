@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use metcd_core::resources::responses::SMALL_BYTES;
 use metcd_core::state::command::Txn;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::Api;
-use super::command_memory::wait_while_available;
+use super::command_memory::{hold_until_settled, wait_while_available};
 use super::context::{Caller, Context};
-use super::error::{FailedRequest, RequestError};
+use super::error::{FailedRequest, Outcome, RequestError};
 use super::request::Request;
 use super::txn::only_reads;
 
@@ -46,9 +46,12 @@ impl Uploads {
         }
     }
 
+    fn max_bytes(&self) -> u64 {
+        (self.free_bytes.load(Ordering::Relaxed) / COPIES).max(MIN_BYTES)
+    }
+
     /// Raises the share of one request from `held` to `wanted` bytes, if they fit. A single request always fits.
-    fn grow(&self, held: u64, wanted: u64) -> bool {
-        let max_bytes = (self.free_bytes.load(Ordering::Relaxed) / COPIES).max(MIN_BYTES);
+    fn grow(&self, held: u64, wanted: u64, max_bytes: u64) -> bool {
         let grow = |total: u64| {
             let of_others = total - held;
             (of_others == 0 || of_others + wanted <= max_bytes).then_some(of_others + wanted)
@@ -66,11 +69,15 @@ pub(crate) struct Upload {
 impl Upload {
     /// Counts the size that the request has reached. A small request always fits.
     pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), RequestError> {
-        let bytes = bytes as u64;
+        self.grow_within(bytes as u64, Uploads::max_bytes)
+    }
+
+    fn grow_within(&mut self, bytes: u64, max_bytes: fn(&Uploads) -> u64) -> Result<(), RequestError> {
         if bytes <= SMALL_BYTES.max(self.bytes) {
             return Ok(());
         }
-        if !self.api.0.uploads.grow(self.bytes, bytes) {
+        let uploads = &self.api.0.uploads;
+        if !uploads.grow(self.bytes, bytes, max_bytes(uploads)) {
             self.api.0.access.rejections.note(&RequestError::TooManyScans);
             return Err(RequestError::TooManyScans);
         }
@@ -111,14 +118,33 @@ impl Drop for Upload {
 pub(crate) struct TxnTurn {
     permit: Option<OwnedSemaphorePermit>,
     upload: Option<Upload>,
+    /// Without a message, the permit is held until the transaction cannot be in the log any more.
+    settled: Option<oneshot::Sender<()>>,
 }
 
 impl TxnTurn {
-    /// A transaction without writes can take a minute, and no write must wait for it. It exchanges its turn for memory.
-    pub(crate) fn end_if_read_only(&mut self, api: &Api, txn: &Txn) -> Result<(), RequestError> {
-        match self.permit.take_if(|_| only_reads(txn)) {
-            Some(permit) => self.upload.insert(api.upload()).grow_to(permit.num_permits() * OBJECT_BYTES),
-            None => Ok(()),
+    /// Precedes the execution. A transaction without writes can take a minute, and no write must wait for it. It exchanges its turn for
+    /// memory, of which it leaves half to the writes.
+    pub(crate) fn begin(&mut self, api: &Api, txn: &Txn) -> Result<(), FailedRequest> {
+        let Some(permit) = self.permit.take() else { return Ok(()) };
+        if only_reads(txn) {
+            let bytes = (permit.num_permits() * OBJECT_BYTES) as u64;
+            return Ok(self
+                .upload
+                .insert(api.upload())
+                .grow_within(bytes, |uploads| uploads.max_bytes() / 2)?);
+        }
+        let node = api.0.access.authorized_node(&Caller::Local, Request::Status)?;
+        self.settled = Some(hold_until_settled(node.clone(), permit));
+        Ok(())
+    }
+
+    /// Follows the execution. After a timeout, the transaction still delays other writes, so the next one must not begin.
+    pub(crate) fn end(self, rejection: Option<&RequestError>) {
+        if let Some(settled) = self.settled
+            && rejection.is_none_or(|rejection| rejection.outcome() != Outcome::Unknown)
+        {
+            let _ = settled.send(());
         }
     }
 }
@@ -146,7 +172,7 @@ impl Api {
         context.deadline = context.extended_deadline();
         Ok(TxnTurn {
             permit: Some(permit),
-            upload: None,
+            ..TxnTurn::default()
         })
     }
 }
@@ -159,11 +185,13 @@ mod tests {
     fn bodies_share_a_third_of_the_free_memory_and_a_single_one_always_fits() {
         const MIB: u64 = 1 << 20;
         let uploads = Uploads::new(Arc::new(AtomicU64::new(300 * MIB)));
-        assert!(uploads.grow(0, 60 * MIB) && uploads.grow(0, 30 * MIB) && uploads.grow(30 * MIB, 40 * MIB));
-        assert!(!uploads.grow(40 * MIB, 41 * MIB) && !uploads.grow(0, 1));
+        let grow = |held, wanted| uploads.grow(held, wanted, uploads.max_bytes());
+        assert!(grow(0, 60 * MIB) && grow(0, 30 * MIB) && grow(30 * MIB, 40 * MIB));
+        assert!(!grow(40 * MIB, 41 * MIB) && !grow(0, 1));
         assert_eq!(uploads.bytes.load(Ordering::Relaxed), 100 * MIB);
 
         let uploads = Uploads::new(Arc::new(AtomicU64::new(0)));
-        assert!(uploads.grow(0, MIB) && uploads.grow(MIB, 64 * MIB) && !uploads.grow(0, MIB));
+        let grow = |held, wanted| uploads.grow(held, wanted, uploads.max_bytes());
+        assert!(grow(0, MIB) && grow(MIB, 64 * MIB) && !grow(0, MIB));
     }
 }

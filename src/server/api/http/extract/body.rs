@@ -48,6 +48,8 @@ impl FromRequest<HandlerState> for Description {
 
     async fn from_request(request: Request, state: &HandlerState) -> Result<Self, ApiError> {
         let Value(value) = Value::from_request(request, state).await?;
+        // A waiter can keep it for hours, so it must not hold the memory for bodies.
+        let value = Bytes::copy_from_slice(&value);
         Ok(Description(if value.is_empty() { None } else { Some(value) }))
     }
 }

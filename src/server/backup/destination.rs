@@ -17,18 +17,13 @@ use parking_lot::Mutex;
 
 use super::envelope::{Compressed, Keys, MAX_OBJECT_BYTES};
 use super::history::Tips;
-use super::listing::while_progressing;
 use super::member::sleep;
 use super::names::ClusterDirectory;
 use super::records::decode;
-use super::request::{Cause, Failure, block_on, is_object_lock, within};
+use super::request::{Cause, Failure, IDLE_TIMEOUT, block_on, is_object_lock, within};
 use super::throttle::{Lane, Throttle};
-use super::{BackupError, connect, directory, names};
+use super::{BackupError, connect, directory, listing, names};
 
-/// Time limit of a small request with its retries, and of the wait for the next chunk of a response.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time limit of one page of a listing, for which the store can have to skip millions of delete markers.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time limit of the listing of a directory, which can be on an unresponsive file server.
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(300);
 /// The time limit of an upload assumes this rate. Each timeout halves it, at most [`MAX_SLOWNESS`] times.
@@ -220,7 +215,7 @@ impl Destination {
                 name: object.location.to_string(),
                 bytes: object.size,
             });
-            Ok(while_progressing(self.page_timeout(directory, after), listed.try_collect::<Vec<_>>()).await??)
+            listing::run(&**bucket, listed.try_collect::<Vec<_>>()).await
         })?;
         listed.retain(|object| after.is_none_or(|after| *object.name > *after));
         Ok(listed)
@@ -232,25 +227,13 @@ impl Destination {
             let Some(bucket) = &self.bucket else {
                 return self.in_directory(directory::entries).await;
             };
-            let listed = while_progressing(IDLE_TIMEOUT, bucket.list_with_delimiter(None)).await??;
+            let listed = listing::run(&**bucket, bucket.list_with_delimiter(None)).await?;
             // A store that ignores the delimiter returns all objects.
             let objects = listed.objects.into_iter().map(|object| object.location);
             let paths = listed.common_prefixes.into_iter().chain(objects);
             Ok(paths.filter_map(|path| Some(path.parts().next()?.as_ref().to_owned())).collect())
         })?;
         Ok(entries.iter().filter_map(|name| ClusterDirectory::parse(name)).collect())
-    }
-
-    fn page_timeout(&self, directory: &str, after: Option<&str>) -> Duration {
-        // Only these directories collect many delete markers. Before its uploads, a member lists only the recent changes, and a long wait
-        // for a lost request would stop the backup.
-        let is_survey = after.is_some() && self.announce_wait.is_none();
-        let has_markers = directory == names::PARTS || (directory == names::CHANGES && !is_survey);
-        // Without any response, the endpoint is probably wrong.
-        if has_markers && self.has_responded.load(Ordering::Relaxed) {
-            return PAGE_TIMEOUT;
-        }
-        IDLE_TIMEOUT
     }
 
     /// Returns whether an object exists. This request costs a fraction of a listing.

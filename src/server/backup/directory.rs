@@ -58,10 +58,16 @@ pub(super) fn list(root: &Path, directory: &str) -> io::Result<Vec<Listed>> {
     Ok(listed)
 }
 
-/// Returns the names of the entries of the root.
+/// Returns the names of the entries of the root that can be directories.
 pub(super) fn entries(root: &Path) -> io::Result<Vec<String>> {
-    let names = fs::read_dir(root)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-    names.collect()
+    let mut names = Vec::new();
+    for entry in fs::read_dir(root)? {
+        let entry = entry?;
+        if !entry.path().is_file() {
+            names.push(entry.file_name().to_string_lossy().into_owned());
+        }
+    }
+    Ok(names)
 }
 
 /// Creates the directory of a cluster inside of an existing root.

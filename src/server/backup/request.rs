@@ -8,6 +8,8 @@ use tokio::runtime::Runtime;
 
 use super::BackupError;
 
+/// Time limit of a small request with its retries, and of the wait for the next chunk of a response.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum length of an error message of the store, which can contain a whole response body.
 const MAX_ERROR_CHARS: usize = 500;
 

@@ -14,6 +14,7 @@ const PURE: &[&str] = &[
     "core/replica",
     "core/sender",
     "storage/replay/log.rs",
+    "server/backup/rules.rs",
     "server/startup/first_start/decision.rs",
     "server/startup/first_start/decision/etcd.rs",
     "server/startup/first_start/agreement.rs",

@@ -69,7 +69,7 @@ pub struct Catalog {
     /// The parts of the current full backup, after [`load_recent`](Self::load_recent).
     pub(super) current_parts: Vec<String>,
     /// The cluster that owns the destination, if it is known.
-    cluster_id: Option<u64>,
+    pub cluster_id: Option<u64>,
     /// The newest moment in the names of excluded objects.
     lost_head: Option<Point>,
     full_bytes: BTreeMap<FullName, u64>,

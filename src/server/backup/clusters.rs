@@ -1,77 +1,79 @@
-//! Several clusters in one destination. The first cluster writes to the top level. Each later one, such as a restored or recovered cluster,
-//! writes to a directory with its ID, which is a complete destination. A cluster whose data directories were rolled back keeps its ID, so each
-//! later history gets a directory with the ID and a number (`location`).
-//!
-//! *Invariants*
-//! - A cluster changes no object of another cluster. The old backup stays the only source of earlier moments, and a rehearsal of a restore
-//!   cannot take over the backup of a running cluster.
-//! - A cluster that has claimed its directory stays there, also after the top level was deleted.
-//! - `URL/CLUSTER_ID` selects a cluster for a command, also the cluster at the top level. It selects none of several histories. The
-//!   first of them is `URL/CLUSTER_ID-1`.
+//! Finds the histories in a destination, and their clusters. `rules.rs` decides on them.
+
+use std::collections::BTreeSet;
 
 use metcd_setup::config::BackupUrl;
 
 use super::catalog::Catalog;
 use super::destination::Destination;
-use super::names::{self, ChangesName, ClusterDirectory, Point};
+use super::names::{self, ChangesName, ClusterDirectory, FullName, Point};
+use super::rules::{self, Below, EXACT, Top};
 use super::{BackupError, history, owner};
 
-/// Returns whether a cluster must write to its directory instead of the top level.
-pub(super) fn needs_directory(top: &Destination, cluster_id: u64) -> Result<bool, BackupError> {
-    if has_backup_in(top, ClusterDirectory::of(cluster_id))? {
-        return Ok(true);
-    }
-    match cluster_at(top) {
-        Ok(Some(found)) => return Ok(found != cluster_id),
-        Ok(None) | Err(BackupError::WrongKey { .. }) => {}
-        Err(error) => return Err(error),
-    }
-    // The first backup can be deleted or archived, or have a retired key. A readable later one shows that the key and the credentials
-    // are right. Without it, the top level can be the backup of this cluster, and the checks of its owner report the problem.
-    for other in top.cluster_directories()? {
-        match cluster_at(&top.below(other)) {
-            Ok(Some(_)) => return Ok(true),
-            Ok(None) | Err(BackupError::WrongKey { .. }) => {}
-            Err(error) => return Err(error),
+/// Returns whether a directory, or the top level for `None`, has objects of a backup. This needs no key.
+pub(super) fn is_in_use(top: &Destination, directory: Option<ClusterDirectory>) -> Result<bool, BackupError> {
+    let prefix = directory.map(|directory| format!("{}/", directory.name())).unwrap_or_default();
+    let is_valid = |name: &str| names::parse_owner(name).is_some() || FullName::parse(name).is_some() || ChangesName::parse(name).is_some();
+    for kind in [names::OWNER, names::FULL, names::CHANGES] {
+        let objects = top.list(&format!("{prefix}{kind}"), None)?;
+        if objects.iter().filter_map(|object| object.name.strip_prefix(&prefix)).any(is_valid) {
+            return Ok(true);
         }
     }
     Ok(false)
 }
 
-/// Returns the directories of the later histories of a cluster, the newest first.
-pub(super) fn later_histories(top: &Destination, cluster_id: u64) -> Result<Vec<ClusterDirectory>, BackupError> {
-    let mut later = Vec::new();
-    for directory in top.cluster_directories()?.into_iter().rev() {
-        if directory.cluster_id == cluster_id && directory.history.is_some() && has_backup_in(top, directory)? {
-            later.push(directory);
+/// Returns whether there is a history at or below a destination.
+pub(crate) fn has_history(top: &Destination) -> Result<bool, BackupError> {
+    Ok(is_in_use(top, None)? || !histories_in(top, top.cluster_directories()?).is_empty())
+}
+
+/// Returns the histories in these directories, at any depth. An unreadable directory counts, because it can have the newest backup.
+fn histories_in(top: &Destination, directories: BTreeSet<ClusterDirectory>) -> Vec<Destination> {
+    let mut found = Vec::new();
+    for directory in directories {
+        let destination = top.below(directory);
+        let nested = destination.cluster_directories().map(|nested| histories_in(&destination, nested));
+        if nested.is_err() || is_in_use(&destination, None).unwrap_or(true) {
+            found.push(destination);
         }
+        found.extend(nested.unwrap_or_default());
     }
-    Ok(later)
+    found
 }
 
-fn has_backup_in(top: &Destination, directory: ClusterDirectory) -> Result<bool, BackupError> {
-    is_in_use(top, &format!("{}/", directory.name()))
-}
-
-/// Returns whether there is an owner record or a full backup. `directory` is empty or ends with `/`.
-fn is_in_use(top: &Destination, directory: &str) -> Result<bool, BackupError> {
-    let has = |kind: &str| top.list(&format!("{directory}{kind}"), None).map(|objects| !objects.is_empty());
-    Ok(has(names::OWNER)? || has(names::FULL)?)
-}
-
-/// Returns the cluster in the owner record, or else in the newest object.
+/// Returns the cluster in the owner record, or else in the newest object. `None` if neither is readable.
 fn cluster_at(destination: &Destination) -> Result<Option<u64>, BackupError> {
-    if let Some(cluster_id) = owner::newest(destination)?.cluster_id() {
-        return Ok(Some(cluster_id));
-    }
-    let Some(newest) = recent_objects(destination)?.newest_object() else {
-        return Ok(None);
+    let read = || {
+        if let Some(cluster_id) = owner::newest(destination)?.cluster_id() {
+            return Ok(Some(cluster_id));
+        }
+        let newest = recent_objects(destination)?.newest_object();
+        newest.map(|newest| Ok(history::tip(destination, newest)?.cluster_id)).transpose()
     };
-    match history::tip(destination, newest) {
-        Ok(tip) => Ok(Some(tip.cluster_id)),
-        Err(error) if error.is_defect() => Ok(None),
-        Err(error) => Err(error),
+    read().or_else(|error: BackupError| if error.object().is_some() { Ok(None) } else { Err(error) })
+}
+
+/// Returns the content of the top level for a member of this cluster.
+pub(super) fn top_level(top: &Destination, cluster_id: u64) -> Result<Top, BackupError> {
+    Ok(match cluster_at(top)? {
+        Some(found) if found == cluster_id => Top::Own,
+        Some(_) => Top::Other,
+        None if is_in_use(top, None)? => Top::Unreadable,
+        None => Top::Empty,
+    })
+}
+
+/// Returns the content of directories that this cluster does not continue.
+pub(super) fn others(top: &Destination, directories: BTreeSet<ClusterDirectory>) -> Result<Below, BackupError> {
+    let mut below = Below::Nothing;
+    for destination in histories_in(top, directories) {
+        if cluster_at(&destination)?.is_some() {
+            return Ok(Below::Other);
+        }
+        below = Below::Unreadable;
     }
+    Ok(below)
 }
 
 /// Lists the full backups, and the changes after the last one. This needs no key.
@@ -83,32 +85,31 @@ fn recent_objects(destination: &Destination) -> Result<Catalog, BackupError> {
     Ok(catalog)
 }
 
-/// The backups under a URL.
+/// The histories that a URL selects.
 pub enum Found {
-    /// The only backup, or an empty destination.
+    /// The only history, or an empty destination.
     One(Box<Destination>),
     /// Sorted by the time of their end.
     Several(Vec<ClusterBackup>),
 }
 
-/// The backup of one of several clusters or histories.
+/// One of several histories.
 pub struct ClusterBackup {
     /// `None` for a top level that the key does not open.
     pub cluster_id: Option<u64>,
     /// The oldest full backup and the newest moment. `None` without a full backup.
     period: Result<Option<(Point, Point)>, BackupError>,
-    /// The URL that selects this cluster.
-    url: BackupUrl,
     pub destination: Destination,
 }
 
 impl ClusterBackup {
-    fn new(top: &BackupUrl, selector: Option<ClusterDirectory>, destination: Destination) -> ClusterBackup {
-        let period = recent_objects(&destination).map(|catalog| Some((catalog.fulls.first()?.point, catalog.head()?)));
+    fn new(destination: Destination) -> ClusterBackup {
+        let cluster_id = cluster_at(&destination);
+        let period = |catalog: Catalog| Some((catalog.fulls.first()?.point, catalog.head()?));
+        let in_name = || Some(ClusterDirectory::parse(destination.url().split_last()?.1)?.cluster_id);
         ClusterBackup {
-            cluster_id: selector.map(|selector| selector.cluster_id),
-            period,
-            url: selector.map_or_else(|| top.clone(), |selector| top.join(&selector.name())),
+            cluster_id: cluster_id.as_ref().ok().copied().flatten().or_else(in_name),
+            period: cluster_id.and_then(|_| recent_objects(&destination)).map(period),
             destination,
         }
     }
@@ -116,82 +117,64 @@ impl ClusterBackup {
 
 impl std::fmt::Display for ClusterBackup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.cluster_id {
-            Some(_) => write!(f, "{}", self.url)?,
-            None => f.write_str("a cluster with another key or unreadable objects")?,
-        }
+        f.write_str(&exact_url(&self.destination))?;
         match &self.period {
-            Ok(Some((start, end))) => write!(f, "  from {start} to {end}"),
-            Ok(None) => f.write_str("  has no full backup"),
-            Err(error) => write!(f, "  {error}"),
+            Ok(Some((start, end))) => write!(f, "  from {start} to {end}")?,
+            Ok(None) => f.write_str("  has no full backup")?,
+            Err(error) => return write!(f, "  {error}"),
+        }
+        match self.cluster_id {
+            Some(cluster_id) => write!(f, ", cluster {cluster_id:016x}"),
+            None => f.write_str(", a cluster with another key or unreadable objects"),
         }
     }
 }
 
-/// Returns the backups under a URL. `open` prepares the access to a URL.
+/// Returns the URL that selects only the history at the top level of a destination.
+pub fn exact_url(destination: &Destination) -> String {
+    destination.url().join(EXACT).to_string()
+}
+
+/// Returns the URL that selects each history which a member with this `backup.url` can write.
+pub fn url_of_setting(url: &BackupUrl) -> BackupUrl {
+    match url.split_last() {
+        Some((parent, EXACT)) => url_of_setting(&parent),
+        Some(_) | None => url.clone(),
+    }
+}
+
+/// Returns the histories that a URL selects. `open` prepares the access to a URL.
 pub fn find(url: &BackupUrl, open: impl Fn(&BackupUrl) -> Result<Destination, BackupError>) -> Result<Found, BackupError> {
-    if let Some((parent, name)) = url.split_last()
-        && let Some(selector) = ClusterDirectory::parse(name)
-        && let Ok(top) = open(&parent)
-    {
-        let first = ClusterDirectory::of(selector.cluster_id);
+    let mut found = match url.split_last() {
+        Some((parent, EXACT)) => vec![open(&parent)?],
         // After an error, the URL itself is read, which reports the problem. The credentials can also be limited to that URL.
-        if selector == first && later_histories(&top, first.cluster_id).is_ok_and(|later| !later.is_empty()) {
-            return Ok(find_in(top)?.of_cluster(first.cluster_id));
-        }
-        if selector == first || selector == first.numbered(ClusterDirectory::FIRST) {
-            match has_backup_in(&top, first) {
-                Ok(true) if selector != first => return find_in(top.below(first)),
-                Ok(false) if matches!(cluster_at(&top), Ok(Some(found)) if found == first.cluster_id) => {
-                    return Ok(Found::One(Box::new(top)));
-                }
-                Ok(_) | Err(_) => {}
-            }
-        }
-    }
-    find_in(open(url)?)
-}
-
-impl Found {
-    /// Omits the backups of other clusters.
-    fn of_cluster(self, cluster_id: u64) -> Found {
-        let Found::Several(mut backups) = self else { return self };
-        backups.retain(|backup| backup.cluster_id == Some(cluster_id));
-        match backups.len() {
-            1 => Found::One(Box::new(backups.remove(0).destination)),
-            _ => Found::Several(backups),
-        }
-    }
-}
-
-fn find_in(top: Destination) -> Result<Found, BackupError> {
-    let mut directories = Vec::from_iter(top.cluster_directories()?);
-    // An unreadable directory can have the newest backup.
-    directories.retain(|directory| has_backup_in(&top, *directory).unwrap_or(true));
-    if directories.is_empty() {
-        return Ok(Found::One(Box::new(top)));
-    }
-    let has_first = is_in_use(&top, "")?;
-    if let ([only], false) = (directories.as_slice(), has_first) {
-        return find_in(top.below(*only));
-    }
-    let selector = |directory: ClusterDirectory| {
-        let is_later = |other: &ClusterDirectory| other.cluster_id == directory.cluster_id && other.history.is_some();
-        match directory.history.is_none() && directories.iter().any(is_later) {
-            true => directory.numbered(ClusterDirectory::FIRST),
-            false => directory,
-        }
+        Some((parent, name)) => ClusterDirectory::parse(name)
+            .and_then(|selector| selected(open(&parent).ok()?, selector).ok())
+            .unwrap_or_default(),
+        None => Vec::new(),
     };
-    let url = top.url().clone();
-    let backup_in = |directory: &ClusterDirectory| ClusterBackup::new(&url, Some(selector(*directory)), top.below(*directory));
-    let mut backups = Vec::from_iter(directories.iter().map(backup_in));
-    if has_first {
-        let cluster_id = match cluster_at(&top) {
-            Err(BackupError::WrongKey { .. }) => None,
-            found => found?,
-        };
-        backups.push(ClusterBackup::new(&url, cluster_id.map(ClusterDirectory::of).map(selector), top));
+    if found.is_empty() {
+        let top = open(url)?;
+        found = histories_in(&top, top.cluster_directories()?);
+        if found.is_empty() || is_in_use(&top, None)? {
+            found.push(top);
+        }
     }
+    if found.len() == 1 {
+        return Ok(Found::One(Box::new(found.remove(0))));
+    }
+    let mut backups = Vec::from_iter(found.into_iter().map(ClusterBackup::new));
     backups.sort_by_key(|backup| backup.period.as_ref().ok().and_then(|period| period.map(|(_, end)| end.time_ms)));
     Ok(Found::Several(backups))
+}
+
+/// Returns the histories that the name of a directory selects in `top`.
+fn selected(top: Destination, selector: ClusterDirectory) -> Result<Vec<Destination>, BackupError> {
+    let mut directories = top.cluster_directories()?;
+    directories.retain(|directory| rules::selects(selector, *directory));
+    let mut found = histories_in(&top, directories);
+    if cluster_at(&top)?.is_some_and(|cluster_id| rules::selects(selector, ClusterDirectory::of(cluster_id))) {
+        found.push(top);
+    }
+    Ok(found)
 }

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use super::destination::Destination;
 use super::member::{BackupContext, Role, Survey};
 use super::names::ClusterDirectory;
-use super::{BackupError, clusters};
+use super::rules::{self, Below, Facts, Place, Top};
+use super::{BackupError, clusters, owner};
+use crate::raft_loop::CheckState;
 
 /// The top level of `backup.url`, or a directory in it.
 #[derive(Clone)]
@@ -31,18 +33,62 @@ impl Location {
     }
 }
 
-/// Returns the location of each history of this cluster, the newest first. The first history is always included, and can be empty.
-pub(super) fn histories(member: &BackupContext) -> Result<Vec<Location>, BackupError> {
+fn own_directory(member: &BackupContext) -> ClusterDirectory {
+    ClusterDirectory::of(member.node.reader.cluster_id())
+}
+
+fn facts(member: &BackupContext) -> Result<Facts, BackupError> {
     // A joining member learns the cluster ID with its first state.
     if member.node.reader.applied_index() == 0 {
         return Err(BackupError::Cancelled);
     }
-    let own = ClusterDirectory::of(member.node.reader.cluster_id());
-    let is_below = member.location.lock().directory == Some(own);
-    let first = (is_below || clusters::needs_directory(&member.top, own.cluster_id)?).then_some(own);
-    let later = clusters::later_histories(&member.top, own.cluster_id)?;
-    let directories = later.into_iter().map(Some).chain([first]);
-    Ok(directories.map(|directory| Location::of(member, directory)).collect())
+    let (own, current) = (own_directory(member), member.location.lock().directory);
+    let report = member.node.cluster_check.report();
+    let has_used_top = current.is_none() && member.shared.owner.lock().is_some();
+    let has_directory = current == Some(own) || clusters::is_in_use(&member.top, Some(own))?;
+    // The objects of an earlier cluster must not delay or stop a running backup, so they are not read.
+    let top = match has_directory {
+        true => Top::Unreadable,
+        false => clusters::top_level(&member.top, own.cluster_id)?,
+    };
+    Ok(Facts {
+        is_restored: report.recovered_from.is_some() || report.founding.is_some_and(|founding| founding.is_restored),
+        has_directory,
+        has_used_top,
+        top,
+    })
+}
+
+fn first_history(member: &BackupContext, place: Place) -> Result<Location, BackupError> {
+    match place {
+        Place::Top => Ok(Location::of(member, None)),
+        Place::Directory => Ok(Location::of(member, Some(own_directory(member)))),
+        // A joining member learns in its first check whether the cluster was restored.
+        Place::Refused if member.node.cluster_check.report().state == CheckState::Starting => Err(BackupError::Cancelled),
+        Place::Refused => Err(owner::foreign(&member.top, "another cluster")),
+    }
+}
+
+/// Returns the location of each history of this cluster, the newest first. The first history is always included, and can be empty.
+pub(super) fn histories(member: &BackupContext) -> Result<Vec<Location>, BackupError> {
+    histories_with(member, facts(member)?)
+}
+
+fn histories_with(member: &BackupContext, facts: Facts) -> Result<Vec<Location>, BackupError> {
+    let (own, directories) = (own_directory(member), member.top.cluster_directories()?);
+    let mut histories = Vec::new();
+    for &directory in directories.iter().rev() {
+        if directory != own && rules::selects(own, directory) && clusters::is_in_use(&member.top, Some(directory))? {
+            histories.push(Location::of(member, Some(directory)));
+        }
+    }
+    let place = match rules::place_without_listing(facts) {
+        Some(place) => place,
+        None if histories.is_empty() => rules::place(facts, clusters::others(&member.top, directories)?),
+        None => rules::place(facts, Below::Own),
+    };
+    histories.push(first_history(member, place)?);
+    Ok(histories)
 }
 
 /// Returns the newest history that this member can continue without a gap, or else the newest one. If that belongs to another copy of the
@@ -57,7 +103,18 @@ pub(super) fn find(member: &BackupContext, role: Role) -> Result<(Location, Surv
         let current = member.location.lock().clone();
         return survey(&current);
     }
-    let histories = histories(member)?;
+    let facts = facts(member)?;
+    // Most clusters have one history. Their uploads do not wait for a listing of the top level, which passes all delete markers.
+    if let Some(place) = rules::place_without_listing(facts)
+        && !clusters::is_in_use(&member.top, Some(own_directory(member).numbered(ClusterDirectory::FIRST + 1)))?
+    {
+        match survey(&first_history(member, place)?) {
+            Ok(only) if only.1.end.is_some() => return Ok(only),
+            Err(error) if is_inconclusive(&error) => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    let histories = histories_with(member, facts)?;
     let (newest, older) = histories.split_first().ok_or(BackupError::Cancelled)?;
     let found: Result<(Location, Survey), BackupError> = survey(newest);
     let needs_search = match &found {
@@ -85,8 +142,7 @@ pub(super) fn find(member: &BackupContext, role: Role) -> Result<(Location, Surv
     }
     let last = newest.directory.and_then(|directory| directory.history);
     let number = last.unwrap_or(ClusterDirectory::FIRST).saturating_add(1);
-    let next = ClusterDirectory::of(member.node.reader.cluster_id()).numbered(number);
-    survey(&Location::of(member, Some(next)))
+    survey(&Location::of(member, Some(own_directory(member).numbered(number))))
 }
 
 /// Returns whether a later attempt can have another result. Such an error must not change the directory.

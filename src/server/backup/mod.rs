@@ -8,7 +8,7 @@
 //! full/FULL                                             the manifest, written after all parts; FULL = SEQUENCE-INDEX-REVISION-TIME
 //! changes/LAST-FIRST-REVISION-TIME-BYTES                the entries FIRST to LAST
 //! checks/FULL-SEQUENCE-REVISION-TIME-PASSED             the result of a verification
-//! CLUSTER_ID/…                                          the same names for each later cluster, such as a restored one (`clusters`)
+//! CLUSTER_ID/…                                          the same names for each restored or recovered cluster (`rules`)
 //! CLUSTER_ID-NUMBER/…                                   the same names for each later history of a cluster, as after a rollback
 //! ```
 //!
@@ -48,6 +48,7 @@ mod rebuild;
 mod records;
 mod request;
 mod retention;
+mod rules;
 mod scheduler;
 mod service;
 mod standby;
@@ -58,7 +59,8 @@ mod verify;
 use std::io;
 
 pub use self::catalog::{Catalog, Target, Window};
-pub use self::clusters::{ClusterBackup, Found, find};
+pub(crate) use self::clusters::has_history;
+pub use self::clusters::{ClusterBackup, Found, exact_url, find, url_of_setting};
 pub use self::destination::Destination;
 pub use self::names::{FullName, Point, format_time};
 pub use self::owner::check_key;

@@ -150,7 +150,8 @@ pub(super) fn test_write(destination: &Destination, generation: u64) -> Result<(
 pub(super) fn foreign(destination: &Destination, owner: &str) -> BackupError {
     let url = destination.url();
     BackupError::Foreign(format!(
-        "{url} contains the backup of {owner}, so this cluster writes no backup: set backup.url to an unused prefix or directory"
+        "{url} contains the backup of {owner}, so this cluster writes no backup. If this cluster has lost its data, stop it and run \
+         `metcd backup restore`. Otherwise set backup.url to an unused prefix or directory"
     ))
 }
 

@@ -30,16 +30,13 @@ pub(crate) enum BackupCommand {
 /// The location and the key of a backup.
 #[derive(Debug, Args)]
 struct SourceArgs {
-    /// s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or a directory. URL/CLUSTER_ID selects one of several
-    /// clusters, and URL/CLUSTER_ID-NUMBER one of its histories [default: backup.url].
+    /// s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or a directory. If it has several clusters or histories,
+    /// `metcd backup list` prints the URL of each [default: backup.url].
     url: Option<String>,
     /// File with the encryption key [default: backup.key_file].
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
 }
-
-/// Selects one of several backups, which are sorted by the time of their end.
-type Choose<'a> = &'a dyn Fn(&[ClusterBackup]) -> Result<usize, CliError>;
 
 impl SourceArgs {
     /// Returns the keys that a misspelled variable must not leave at another value.
@@ -47,53 +44,76 @@ impl SourceArgs {
         if self.url.is_some() { &[] } else { &["backup.url"] }
     }
 
-    /// Opens the backup. The arguments take precedence over the configuration.
-    fn open(&self, config: &BackupConfig, choose: Choose<'_>) -> Result<Destination, CliError> {
+    /// Returns the histories at the URL, and names them if there are several. The arguments take precedence over the configuration.
+    fn find(&self, config: &BackupConfig) -> Result<Found, CliError> {
         let given: Option<BackupUrl> = self.url.as_deref().map(str::parse).transpose().map_err(CliError::Usage)?;
-        let url = given.as_ref().or(config.url.as_ref());
+        let url = given.or_else(|| config.url.as_ref().map(backup::url_of_setting));
         let url = url.ok_or_else(|| CliError::usage("specify the URL of the backup, or a --config file with backup.url"))?;
         let open = |url: &BackupUrl| {
             let destination = Destination::new(url, self.key_file.as_deref().or(config.key_file.as_deref()), 0)?;
             Ok(destination.waiting_for_outages(|text| warn(&format!("warning: {text}"))))
         };
-        let destination = match backup::find(url, open)? {
-            Found::One(destination) => *destination,
-            Found::Several(mut backups) => {
+        let found = backup::find(&url, open)?;
+        match &found {
+            Found::One(destination) if backup::exact_url(destination) != url.to_string() && *destination.url() != url => {
                 warn(&format!(
-                    "note: {url} has the backups of {} clusters or histories, the newest last:",
-                    backups.len()
+                    "note: using {}, the only history at {url}",
+                    backup::exact_url(destination)
+                ));
+            }
+            Found::One(_) => {}
+            Found::Several(backups) => {
+                let count = backups.len();
+                warn(&format!(
+                    "note: {url} has the backups of {count} clusters or histories, the newest last:"
                 ));
                 backups.iter().for_each(|backup| warn(&format!("  {backup}")));
-                let chosen = backups.swap_remove(choose(&backups)?);
-                warn(&format!("note: using {chosen}"));
-                chosen.destination
             }
+        }
+        Ok(found)
+    }
+
+    /// Opens one history. Only the cluster at the endpoints of `running` selects among several, because the newest can be a rehearsal.
+    fn open(&self, config: &BackupConfig, running: Option<&ClientArgs>) -> Result<Destination, CliError> {
+        let destination = match (self.find(config)?, running) {
+            (Found::One(destination), _) => *destination,
+            (Found::Several(backups), Some(client)) => of_running_cluster(client, backups)?,
+            (Found::Several(_), None) => return Err(ambiguous()),
         };
         backup::check_key(&destination)?;
         Ok(destination)
     }
 
-    /// Like [`open`](Self::open), with the settings of a configuration file and of the environment.
-    fn open_with_file(&self, file: Option<&Path>, choose: Choose<'_>) -> Result<Destination, CliError> {
-        self.open(&crate::cli::config::load(file, self.used_keys())?.backup, choose)
+    /// Returns the settings of a configuration file and of the environment.
+    fn settings(&self, file: Option<&Path>) -> Result<BackupConfig, CliError> {
+        Ok(crate::cli::config::load(file, self.used_keys())?.backup)
     }
 }
 
-fn newest(backups: &[ClusterBackup]) -> usize {
-    backups.len().saturating_sub(1)
+fn ambiguous() -> CliError {
+    CliError::failed("the URL does not identify one history: repeat the command with one of the URLs above")
 }
 
-/// Selects the newest backup of the cluster at the endpoints. The rehearsal of a restore can have a newer one.
-fn of_running_cluster(client: &ClientArgs, backups: &[ClusterBackup]) -> Result<usize, CliError> {
+/// Selects the only history of the cluster at the endpoints. Several histories of one cluster repeat revisions, times and hashes.
+fn of_running_cluster(client: &ClientArgs, mut backups: Vec<ClusterBackup>) -> Result<Destination, CliError> {
     let status = runtime()?.block_on(client.session()?.client.status())?;
     let running = status["cluster_id"].as_str().unwrap_or_default();
-    let is_running = |backup: &ClusterBackup| backup.cluster_id.is_some_and(|id| format!("{id:016x}") == running);
-    backups.iter().rposition(is_running).ok_or_else(|| {
-        CliError::Failed(format!(
+    backups.retain(|backup| hexadecimal(backup.cluster_id).is_some_and(|id| id == running));
+    let Some(chosen) = backups.pop() else {
+        return Err(CliError::Failed(format!(
             "none of these backups belongs to the cluster {running} at the endpoints: check the endpoints, or repeat the command with one \
              of the URLs above"
-        ))
-    })
+        )));
+    };
+    if !backups.is_empty() {
+        return Err(ambiguous());
+    }
+    warn(&format!("note: using {chosen}"));
+    Ok(chosen.destination)
+}
+
+fn hexadecimal(cluster_id: Option<u64>) -> Option<String> {
+    cluster_id.map(|id| format!("{id:016x}"))
 }
 
 pub(crate) fn run(client: &ClientArgs, command: &BackupCommand) -> Result<(), CliError> {

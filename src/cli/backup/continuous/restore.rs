@@ -7,14 +7,14 @@ use clap::Args;
 use metcd_core::state::StateReader;
 use metcd_core::state::command::KeySpan;
 use metcd_core::state::reader::RangeQuery;
-use metcd_server::backup::{self, BackupError, Catalog, ClusterBackup, Destination, Rebuilt, Target, format_time};
+use metcd_server::backup::{self, BackupError, Catalog, Destination, Rebuilt, Target, format_time};
 use metcd_server::recovery;
 use metcd_setup::config::Config;
 use metcd_storage::progress::Progress;
 use metcd_storage::snapshot::{self, SnapshotWriter};
 use serde_json::json;
 
-use super::{Interrupt, SourceArgs, in_temporary_files, of_running_cluster, temporary_directory};
+use super::{Interrupt, SourceArgs, in_temporary_files, temporary_directory};
 use crate::cli::CliError;
 use crate::cli::backup::offline::{described, report_effects};
 use crate::cli::backup::online::args::{OnlineArgs, excludes_directory, requires_prefix};
@@ -99,20 +99,12 @@ pub(super) fn run(client: &ClientArgs, args: &RestoreArgs, interrupt: &Interrupt
         ));
     }
     let config = args.config.load_for(args.source.used_keys())?.config;
-    let choose = |backups: &[ClusterBackup]| {
-        // The newest cluster can be a rehearsal, or an empty cluster that was started by mistake. An older one lacks the latest writes.
-        let ambiguous = || CliError::failed("the URL does not identify one history: repeat the command with one of the URLs above");
-        if !args.online.has_prefix() {
-            return Err(ambiguous());
-        }
-        let chosen = of_running_cluster(&args.online.redirected(client), backups)?;
-        // The histories of a cluster repeat revisions and times.
-        if backups[..chosen].iter().any(|other| other.cluster_id == backups[chosen].cluster_id) {
-            return Err(ambiguous());
-        }
-        Ok(chosen)
+    let running = if args.online.has_prefix() {
+        Some(args.online.redirected(client))
+    } else {
+        None
     };
-    let destination = args.source.open(&config.backup, &choose)?;
+    let destination = args.source.open(&config.backup, running.as_ref())?;
     let target = args.online.target();
     let catalog = Catalog::load(&destination)?;
     catalog.ensure_covers(target)?;

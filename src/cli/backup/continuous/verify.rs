@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use metcd_server::backup::{self, Catalog, ClusterBackup, Point, Target, format_time};
+use metcd_server::backup::{self, Catalog, Destination, Point, Target, format_time};
 use serde_json::json;
 
-use super::{Interrupt, SourceArgs, in_temporary_files, newest, of_running_cluster, temporary_directory};
+use super::{Interrupt, SourceArgs, hexadecimal, in_temporary_files, temporary_directory};
 use crate::cli::CliError;
 use crate::cli::client::{ClientArgs, runtime};
 use crate::cli::io::output::{Format, warn};
@@ -29,11 +29,8 @@ pub(crate) struct VerifyArgs {
 }
 
 pub(super) fn run(client: &ClientArgs, args: &VerifyArgs, interrupt: &Interrupt) -> Result<(), CliError> {
-    let choose = |backups: &[ClusterBackup]| match args.offline {
-        true => Ok(newest(backups)),
-        false => of_running_cluster(client, backups),
-    };
-    let destination = args.source.open_with_file(args.config.as_deref(), &choose)?;
+    let running = if args.offline { None } else { Some(client) };
+    let destination = args.source.open(&args.source.settings(args.config.as_deref())?, running)?;
     let catalog = Catalog::load(&destination)?;
     // The revision can be compacted during the long restore.
     let end = catalog.end_of_newest_full().filter(|_| !args.offline);
@@ -61,7 +58,7 @@ pub(super) fn run(client: &ClientArgs, args: &VerifyArgs, interrupt: &Interrupt)
     })?;
     // The restore stops at a gap, which must not pass as the end of the backup.
     catalog.ensure_covers(Target::Latest)?;
-    show(client.format(), point, hash, live.is_some())
+    show(client.format(), (&destination, &catalog), point, hash, live.is_some())
 }
 
 /// Returns the hash of the cluster.
@@ -79,10 +76,13 @@ fn live_hash(client: &ClientArgs, revision: u64) -> Result<String, CliError> {
     )))
 }
 
-fn show(format: Format, point: Point, hash: u128, is_live: bool) -> Result<(), CliError> {
+fn show(format: Format, (destination, catalog): (&Destination, &Catalog), point: Point, hash: u128, is_live: bool) -> Result<(), CliError> {
     let (time, hash) = (format_time(point.time_ms), format!("{hash:032x}"));
     let compared = if is_live { "running cluster" } else { "recorded hash" };
-    let json = json!({"revision": point.revision, "time": time, "hash": hash, "compared_with": compared});
+    let json = json!({
+        "url": backup::exact_url(destination), "cluster_id": hexadecimal(catalog.cluster_id),
+        "revision": point.revision, "time": time, "hash": hash, "compared_with": compared,
+    });
     let text = format!("verified {point}: the hash {hash} matches the {compared}");
     format.show(
         &json,

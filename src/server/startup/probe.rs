@@ -60,6 +60,22 @@ pub(crate) struct Report {
     pub etcd: Option<EtcdLog>,
     /// With `--force-new-cluster`, the ID that etcd's clients know for its cluster.
     pub forces: Option<u64>,
+    /// Missing before 0.10.0.
+    #[serde(default)]
+    pub earlier_backup: EarlierBackup,
+}
+
+/// The result of an empty initial member's search in its `backup.url`. Of several members, the last variant counts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum EarlierBackup {
+    /// Also the result of a member that does not search.
+    #[default]
+    Absent,
+    Unreachable,
+    /// The first attempt is in flight. It has a time limit.
+    Pending,
+    Found,
 }
 
 /// The log in a directory of etcd. A position is a term and an index.

@@ -92,6 +92,9 @@ advice! {
     MEMBER_UPDATE: "`metcd member update`", "`etcdctl member update`";
     SNAPSHOT_SAVE: "`metcd snapshot save`", "`etcdctl snapshot save`";
     SNAPSHOT_RESTORE: "`metcd snapshot restore`", "`etcdutl snapshot restore`";
+    BACKUP_RESTORE: "`metcd backup restore` with the settings of each member",
+        "`metcd backup restore` for each member, with its --data-dir, --advertise-peer-url and an --id, and with \
+         --member ID=PEER_URL for all members";
     AUTH_ENABLE: "`metcd auth enable`", "`etcdctl auth enable`";
     SHOW_STATUS: "`metcd status`", "`etcdctl endpoint status --cluster`";
     // Follows a shortage in the log. Clients get the same text of a shortage with both command lines.

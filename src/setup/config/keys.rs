@@ -282,8 +282,8 @@ configuration! {
     }
     backup: BackupConfig in "backup" {
         /// Destination of the continuous backup: `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix` or an existing
-        /// directory. Use the same value on all members. If it has the backup of another cluster, as after a restore, this cluster writes
-        /// below its own ID. Default: no backup.
+        /// directory. Use the same value on all members. If it has a backup, empty members create no cluster, and a restored cluster
+        /// writes below its own ID. Default: no backup.
         url: Option<BackupUrl>, example "s3://backups/metcd", Text(texts::backup_url);
         /// File with the encryption key, which `metcd cert secret` creates. A restore needs the key. For rotation, list one key per line:
         /// the first encrypts and all decrypt. Default: no encryption.

@@ -4,6 +4,8 @@
 //! - A cluster is created only by initial members that have the same settings and the same content. Empty members need all of them.
 //!   A majority is sufficient after a restore, and with etcd's command line.
 //! - An empty member creates no cluster while any known address has a cluster, a restored directory or an unidentified server.
+//! - Empty members create no cluster if one of them has found a backup at its `backup.url`. They wait instead of exiting, because their
+//!   cluster can still appear, and because the restore in a pod needs a running container.
 //! - A restored member creates no cluster while a cluster that lists its address can write.
 //! - A member never takes an ID that another data directory has used.
 //! - A silent peer causes a wait or no effect, so the result does not depend on the start order.
@@ -17,8 +19,8 @@ use std::time::Duration;
 
 use metcd_core::state::command::MemberRecord;
 use metcd_setup::config::advice::{
-    ADVERTISE_PEER, AdvisedId, JOIN, JOIN_EMPTY, JOIN_INSTEAD, JOIN_WITH_NEW_ID, JoinAs, LISTEN_PEER, MEMBER_ADD, MEMBER_FLAG, MEMBER_LIST,
-    MEMBER_REMOVE, RECOVER_ONE, SELECT_CLUSTER, SNAPSHOT_RESTORE, SPECIFY_ID,
+    ADVERTISE_PEER, AdvisedId, BACKUP_RESTORE, JOIN, JOIN_EMPTY, JOIN_INSTEAD, JOIN_WITH_NEW_ID, JoinAs, LISTEN_PEER, MEMBER_ADD,
+    MEMBER_FLAG, MEMBER_LIST, MEMBER_REMOVE, RECOVER_ONE, SELECT_CLUSTER, SNAPSHOT_RESTORE, SPECIFY_ID,
 };
 use metcd_setup::config::{Config, InitialMember};
 use metcd_setup::datadir::initial_cluster_id;
@@ -28,7 +30,7 @@ use metcd_setup::datadir::unbound::{Unbound, Votes};
 use super::agreement::{Step, Voter};
 use crate::startup::addresses::is_same_url;
 use crate::startup::level;
-use crate::startup::probe::{EtcdLog, Remote, Report, Response, can_write};
+use crate::startup::probe::{EarlierBackup, EtcdLog, Remote, Report, Response, can_write};
 
 /// Time for which a member listens before it creates a cluster. A running cluster retries a missing member every 500 ms.
 const LISTEN_FOR: Duration = Duration::from_millis(600);
@@ -59,6 +61,7 @@ pub(crate) struct Survey {
     pub elapsed: Duration,
     /// The value of `elapsed` at the last connection with other TLS settings. Its sender is unknown.
     pub tls_mismatch_at: Option<Duration>,
+    pub earlier_backup: EarlierBackup,
     pub random_id: u64,
     pub now_ms: u64,
 }
@@ -163,7 +166,7 @@ pub(crate) fn has_member_table(remote: &Remote, cluster_id: u64) -> bool {
 }
 
 impl Own<'_> {
-    fn is_restored(&self) -> bool {
+    pub(crate) fn is_restored(&self) -> bool {
         self.directory.restored.is_some() || self.etcd.is_some()
     }
 
@@ -261,7 +264,7 @@ impl Own<'_> {
         }
     }
 
-    /// Returns the response of this member to its peers.
+    /// Returns the response of this member to its peers, without the result of its search for a backup.
     pub(crate) fn report(&self, is_voting: bool) -> Report {
         Report {
             id: self.id,
@@ -274,6 +277,7 @@ impl Own<'_> {
             votes: self.fingerprint().map(|fingerprint| self.votes(fingerprint)).unwrap_or_default(),
             etcd: self.etcd.cloned(),
             forces: self.forces(),
+            earlier_backup: EarlierBackup::Absent,
         }
     }
 
@@ -662,6 +666,18 @@ fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
     if peers.len() + 1 < needed {
         return wait(missing_members(own, &peers, &others));
     }
+    // A backup shows that a cluster has existed. A witness, or a member that cannot reach the destination, relies on its peers.
+    if !own.is_restored() {
+        match peers
+            .values()
+            .map(|report| report.earlier_backup)
+            .fold(survey.earlier_backup, Ord::max)
+        {
+            EarlierBackup::Found => return wait(lost_data()),
+            EarlierBackup::Pending => return wait(None),
+            EarlierBackup::Absent | EarlierBackup::Unreachable => {}
+        }
+    }
     // An older release probes its peers, and creates the cluster without listening first.
     let is_opening = |peer: &Peer| peer.addressed.is_some() && matches!(peer.response, Response::Silent);
     let patience = match peers.len() + 1 == total {
@@ -711,6 +727,14 @@ fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
             })
         }
     }
+}
+
+fn lost_data() -> String {
+    format!(
+        "the initial members are empty, but backup.url has the backup of a cluster. If its data directories still exist, start the \
+         members with them. If they are lost, stop the members, and run {BACKUP_RESTORE}. To create an empty cluster, set backup.url to \
+         an unused prefix or directory"
+    )
 }
 
 fn missing_members(own: &Own<'_>, peers: &BTreeMap<u64, &Report>, others: &BTreeMap<u64, &Report>) -> String {

@@ -8,6 +8,7 @@ pub(crate) mod decision;
 pub(super) mod dry_run;
 mod from_etcd;
 pub(super) mod join;
+mod lookup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::clients::Clients;
 use super::contacts::Contacts;
 use super::peer_port::PeerPort;
-use super::probe::{self, Report, Response};
+use super::probe::{self, EarlierBackup, Report, Response};
 use super::{ServerError, advertised_info};
 use crate::api::router::Waiting;
 use crate::raft_loop::now_ms;
@@ -36,6 +37,7 @@ use crate::recovery;
 use crate::transport::{FirstStartServer, FirstStartService, SenderIdentity, Transport};
 use decision::{Decision, Join, Own, Survey, decide};
 use from_etcd::EtcdData;
+use lookup::Lookup;
 
 /// Interval between decisions, and between the probes of a peer that is also starting.
 const INTERVAL: Duration = Duration::from_millis(40);
@@ -109,9 +111,13 @@ pub(crate) async fn find_identity(
     let own = own(config, data_dir, &directory, etcd.as_ref());
     let probing_as = own.fingerprint().unwrap_or(0);
     let transport = join::probing_transport(config, data_dir, probing_as, port.security.clone())?;
+    let lookup = Lookup::start(config, own.fingerprint().is_some() && !own.is_restored())?;
     let listener = Arc::new(Listener {
         contacts: Contacts::default(),
-        report: Mutex::new(own.report(false)),
+        report: Mutex::new(Report {
+            earlier_backup: lookup.result(),
+            ..own.report(false)
+        }),
     });
     let (is_open, closed) = oneshot::channel::<()>();
     let serving = tokio::spawn(port.serve(FirstStartServer(listener.clone()), async { drop(closed.await) })?);
@@ -124,7 +130,7 @@ pub(crate) async fn find_identity(
         port,
         listener,
     };
-    let settled = start.run(&transport, probing_as).await;
+    let settled = start.run(&transport, probing_as, lookup).await;
     let mut listening = Some(Listening { is_open, serving });
     let has_converted = start.etcd.is_some_and(|etcd| etcd.log.is_converting);
     if !has_converted && let Some(listening) = listening.take() {
@@ -161,7 +167,7 @@ impl FirstStart<'_> {
         own(self.config, self.data_dir, &self.directory, self.etcd.as_ref())
     }
 
-    async fn run(&mut self, transport: &Transport, probing_as: u64) -> Result<Settled, ServerError> {
+    async fn run(&mut self, transport: &Transport, probing_as: u64, lookup: Lookup) -> Result<Settled, ServerError> {
         let original = self.url_of_original();
         if let Some(url) = &original {
             self.note_original(&probe::respond(transport, probing_as, url).await);
@@ -208,12 +214,18 @@ impl FirstStart<'_> {
             survey.elapsed = begun.elapsed();
             survey.random_id = recovery::random_cluster_id();
             survey.now_ms = now_ms();
+            survey.earlier_backup = lookup.result();
             if std::mem::replace(&mut mismatches, self.port.stats.tls_mismatches()) != mismatches {
                 survey.tls_mismatch_at = Some(survey.elapsed);
             }
             self.update_log(&survey);
             let wait = match decide(&self.own(), &survey) {
-                Decision::Create { cluster_id, founding } => return self.create(cluster_id, founding),
+                Decision::Create { cluster_id, founding } => {
+                    if survey.earlier_backup == EarlierBackup::Unreachable {
+                        tracing::warn!("backup.url is unavailable, so this empty member starts without a search for an earlier backup");
+                    }
+                    return self.create(cluster_id, founding);
+                }
                 Decision::Convert(founding) => return self.convert(founding, &survey).await,
                 Decision::Join(Join::Listed { cluster_id, id, peer_urls }) => {
                     tracing::info!(
@@ -243,7 +255,10 @@ impl FirstStart<'_> {
             if let Some(etcd) = &mut self.etcd {
                 etcd.log.abstains = wait.abstains;
             }
-            *self.listener.report.lock() = self.own().report(wait.votes.is_some());
+            *self.listener.report.lock() = Report {
+                earlier_backup: survey.earlier_backup,
+                ..self.own().report(wait.votes.is_some())
+            };
             if survey.elapsed > QUIET_FOR && wait.reason != logged {
                 if let Some(reason) = &wait.reason {
                     tracing::warn!(peers = describe(&survey, &causes), "this member has no cluster yet: {reason}");

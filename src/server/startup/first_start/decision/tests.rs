@@ -195,6 +195,7 @@ fn survey(own: &Own<'_>, kinds: [Kind; 2], stranger: Option<Kind>, elapsed: Dura
         peers,
         elapsed,
         tls_mismatch_at: None,
+        earlier_backup: EarlierBackup::Absent,
         random_id: RANDOM_ID,
         now_ms: 9,
     }
@@ -363,6 +364,47 @@ fn every_combination_of_directory_settings_and_responses_keeps_the_invariants() 
         "wait",
     ];
     assert_eq!(Vec::from_iter(seen), expected);
+}
+
+#[test]
+fn an_earlier_backup_prevents_only_the_creation_of_an_empty_cluster() {
+    use EarlierBackup::{Absent, Found, Pending, Unreachable};
+    let (kinds, mut prevented) = (kinds(), 0);
+    let results = [Absent, Unreachable, Pending, Found];
+    for setup in [Setup::Alone, Setup::FuturePeers, Setup::Listed, Setup::Join, Setup::JoinPeers] {
+        let config = config(setup, true);
+        let restored = RestoredState {
+            jumps: true,
+            etcd: None,
+            fingerprint: BACKUP,
+            members: config.cluster.members.clone(),
+        };
+        for restored in [None, Some(restored)] {
+            let directory = Unbound { restored, votes: None };
+            let own = first_member(&config, &directory);
+            for (&second, &third) in kinds.iter().flat_map(|second| kinds.iter().map(move |third| (second, third))) {
+                let mut survey = survey(&own, [second, third], None, WAIT_FOR_START);
+                let without = decide(&own, &survey);
+                let is_new_cluster = matches!(without, Decision::Create { .. } | Decision::Wait(Wait { votes: Some(_), .. }))
+                    && survey.peers.values().all(|peer| !matches!(peer.response, Response::Member(_)));
+                for (here, there) in results.into_iter().flat_map(|here| results.map(|there| (here, there))) {
+                    survey.earlier_backup = here;
+                    if let Some(Response::Starting(report)) = survey.peers.get_mut(URLS[1]).map(|peer| &mut peer.response) {
+                        report.earlier_backup = there;
+                    }
+                    let known = [here, if setup == Setup::Listed { there } else { Absent }];
+                    let expected = match is_new_cluster && !own.is_restored() {
+                        true if known.contains(&Found) => wait(lost_data()),
+                        true if known.contains(&Pending) => wait(None),
+                        true | false => without.clone(),
+                    };
+                    prevented += usize::from(expected != without);
+                    assert_eq!(decide(&own, &survey), expected, "{setup:?}, {second:?}, {third:?}, {known:?}");
+                }
+            }
+        }
+    }
+    assert!(prevented > 0);
 }
 
 #[test]

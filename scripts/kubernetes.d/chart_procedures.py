@@ -281,6 +281,34 @@ class Operator(Cluster):
         self.restore(pods[0], backup)
         self.resume()
 
+    def reinstall_next_to_a_backup(self) -> None:
+        """A new installation without volumes finds the continuous backup, and waits for its restore."""
+        directory = self.kubelet.work / "continuous-backup"
+        directory.mkdir()
+        directory.chmod(0o777)
+        volume = f"extraVolumes[0].name=backup,extraVolumes[0].hostPath.path={directory}"
+        self.change(volume, "extraVolumeMounts[0].name=backup,extraVolumeMounts[0].mountPath=/backup", "backup.url=/backup")
+        self.wait_for_write()
+        self.writer.stop()
+        self.wait_for_backup("/backup")
+        self.uninstall(lost=self.replicas)
+        pods = self.install(self.replicas)
+        self.assert_no_new_cluster(pods[:1], "backup.url has the backup of a cluster")
+        self.assert_no_new_cluster(pods[1:])
+        self.execute(self.hold(pods[0]), "rm -rf /data/metcd; metcd backup restore --config /etc/metcd/metcd.toml; rm /data/hold")
+        self.wait("the restored cluster", self.is_healed)
+        self.verify(everything=True)
+        self.wait_for_backup("/backup")
+        self.resume()
+
+    def wait_for_backup(self, source: str) -> None:
+        """Waits until the backup has all writes, and verifies it. The writer must be stopped."""
+        pod = self.started()[0]
+        revision = self.wait("the revision", lambda: self.client.call(pod, "kv/range", {"key": "AA=="}))["header"]["revision"]
+        command = ["bash", "-c", f"for _ in {{1..30}}; do metcd backup list {source} | grep -w 'to revision {revision}' && exit; sleep 1; done; exit 1"]
+        self.wait(f"revision {revision} in the backup", lambda: pod.execute(command).returncode == 0)
+        self.execute(pod, f"metcd --local --timeout 60s backup verify {source}")
+
     def restore_into_new_installation(self) -> None:
         """The new installation has another root token and an empty cluster, whose other volumes are deleted too late."""
         backup, headers = self.save(), self.client.headers

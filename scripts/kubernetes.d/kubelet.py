@@ -103,6 +103,8 @@ class SimulatedPod(Pod):
                 self.data.mkdir(parents=True, exist_ok=True)
                 os.chown(self.data, self.user, self.user)
                 mounts.append((self.data, mount["mountPath"]))
+            elif "hostPath" in volume:
+                mounts.append((Path(volume["hostPath"]["path"]), mount["mountPath"]))
             elif "emptyDir" in volume:
                 empty = self.root.with_name(f"{self.link}-{volume['name']}")
                 empty.mkdir(parents=True)

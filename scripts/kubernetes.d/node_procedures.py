@@ -136,15 +136,6 @@ class NodeOperator(Operator):
         (directory / "first").mkdir()
         os.chown(directory / "first", MEMBER_USER, MEMBER_USER)
 
-    def wait_for_backup(self, url: str) -> None:
-        """Waits until the backup has all writes, and verifies it. The writer must be stopped."""
-        pod = self.started()[0]
-        revision = self.wait("the revision", lambda: self.client.call(pod, "kv/range", {"key": "AA=="}))["header"]["revision"]
-        source = f"{url} --key-file /run/metcd/backup/key"
-        command = ["bash", "-c", f"for _ in {{1..30}}; do metcd backup list {source} | grep -w 'to revision {revision}' && exit; sleep 1; done; exit 1"]
-        self.wait(f"revision {revision} in the backup", lambda: pod.execute(command).returncode == 0)
-        self.execute(pod, f"metcd --local --timeout 60s backup verify {source}")
-
     def backup_restored(self) -> None:
         """Enables an encrypted continuous backup, loses all volumes, and follows "Restore a backup"."""
         self.create_backup_volume()
@@ -152,12 +143,13 @@ class NodeOperator(Operator):
         self.change(*BACKUP_VALUES, "backup.url=/backup/first")
         self.wait_for_write()
         self.writer.stop()
-        self.wait_for_backup("/backup/first")
+        source = "/backup/first --key-file /run/metcd/backup/key"
+        self.wait_for_backup(source)
         pods = self.recreate(self.started(), with_volumes=True)
         self.assert_no_new_cluster(pods)
         self.execute(self.hold(pods[0]), "rm -rf /data/metcd; metcd backup restore /backup/first --config /etc/metcd/metcd.toml; rm /data/hold")
         self.wait("the restored cluster", self.is_healed)
         self.verify(everything=True)
-        # The restored cluster has the newest backup in the unchanged destination.
-        self.wait_for_backup("/backup/first")
+        # The restored cluster continues the backup in the unchanged destination.
+        self.wait_for_backup(source)
         self.resume()

@@ -90,6 +90,12 @@ async fn reinstallation_without_the_first_volume_gives_one_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "release: a further run of the chart"]
+async fn reinstallation_without_volumes_waits_for_the_restore_of_its_backup() {
+    acts("--chart --first reinstall-next-to-a-backup --count 0").await;
+}
+
+#[tokio::test]
 async fn released_chart_is_upgraded_and_its_backup_restored_into_a_new_installation() {
     acts("--chart --upgrade released --first helm-test,restore-into-new-installation --count 0").await;
 }

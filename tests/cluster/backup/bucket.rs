@@ -35,8 +35,12 @@ pub struct Content {
     pub rejects_checksums: bool,
     /// Delete markers: the number of empty pages that precede the objects of a directory, and the duration of each.
     pub empty_pages: BTreeMap<&'static str, (u32, Duration)>,
-    /// An empty page refers to itself as the next page.
-    pub repeats_pages: bool,
+    /// This number of listings never gets a response.
+    pub lost_listings: u32,
+    /// Requests get no response until this is cleared.
+    pub is_silent: bool,
+    /// A listing with a delimiter returns common prefixes. Some stores ignore it.
+    pub has_delimiter: bool,
     /// The number of requests by kind.
     pub requests: BTreeMap<&'static str, u64>,
     /// The number of deleted objects.
@@ -94,9 +98,9 @@ impl Content {
 
     /// Returns the empty page that a listing gets, with its duration.
     fn empty_page(&self, query: &BTreeMap<String, String>) -> Option<(String, Duration)> {
-        let (count, duration) = *self.empty_pages.get(query.get("prefix")?.as_str())?;
+        let (count, duration) = *self.empty_pages.get(query.get("prefix").map_or("", String::as_str))?;
         let number: u32 = query.get("continuation-token").map_or(0, |token| token.parse().unwrap());
-        let next = number + u32::from(!self.repeats_pages);
+        let next = number + 1;
         let page = format!("<ListBucketResult><NextContinuationToken>{next}</NextContinuationToken></ListBucketResult>");
         (number < count).then_some((page, duration))
     }
@@ -129,6 +133,15 @@ impl Content {
         let objects = self.objects.iter();
         let objects = objects.filter(|(name, _)| name.starts_with(parameter("prefix")) && name.as_str() > parameter("start-after"));
         let rows = objects.map(|(name, object)| {
+            if self.has_delimiter
+                && query.contains_key("delimiter")
+                && let Some((directory, _)) = name[parameter("prefix").len()..].split_once('/')
+            {
+                return format!(
+                    "<CommonPrefixes><Prefix>{}{directory}/</Prefix></CommonPrefixes>",
+                    parameter("prefix")
+                );
+            }
             let size = object.len();
             format!("<Contents><Key>{name}</Key><Size>{size}</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>")
         });
@@ -170,7 +183,14 @@ async fn serve(
         "PUT" => "put",
         _ => "delete",
     };
-    let empty_page = content.lock().empty_page(&query);
+    while content.lock().is_silent {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    if kind == "list" && content.lock().lost_listings > 0 {
+        content.lock().lost_listings -= 1;
+        std::future::pending::<()>().await;
+    }
+    let empty_page = content.lock().empty_page(&query).filter(|_| kind == "list");
     if let Some((page, duration)) = empty_page {
         tokio::time::sleep(duration).await;
         return page.into_response();

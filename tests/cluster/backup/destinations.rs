@@ -187,11 +187,8 @@ async fn foreign_objects_and_a_short_outage_do_not_affect_a_restore() {
     foreign.retain(|name, _| name.starts_with("changes/"));
     store.bucket().objects = foreign.clone();
     cluster.node(1).start();
-    caught_up(&cluster).await;
-    let own = cluster.status(1).await["cluster_id"].as_str().unwrap().to_owned();
-    let mut others = store.bucket().objects.clone();
-    others.retain(|name, _| !name.starts_with(&own));
-    assert_eq!(others, foreign);
+    reports(&cluster, 1, "error", "contains the backup of another cluster").await;
+    assert_eq!(store.bucket().objects, foreign);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -310,24 +307,57 @@ async fn a_listing_continues_while_it_makes_progress() {
     caught_up(&cluster).await;
     let expected = live_hash(&cluster, None).await;
     cluster.node(1).kill();
-    let restore = async |directory, pages, seconds, repeats_pages| {
+    let restore = async |fault: &dyn Fn(&mut Content)| {
         let copy = store.frozen().await;
-        copy.bucket().empty_pages.insert(directory, (pages, Duration::from_secs(seconds)));
-        copy.bucket().repeats_pages = repeats_pages;
+        fault(&mut copy.bucket());
         in_time("the restore", copy.restore(&[])).await
     };
-    // `owner/` is the first listing of a restore.
-    let (many, slow, silent, silent_later, endless) = tokio::join!(
-        restore("owner/", 33, 1, false),
-        restore("changes/", 1, 33, false),
-        restore("owner/", 1, 3600, false),
-        restore("full/", 1, 3600, false),
-        restore("owner/", 1, 1, true),
+    let with_markers = async |directory, pages, seconds| {
+        restore(&|bucket| _ = bucket.empty_pages.insert(directory, (pages, Duration::from_secs(seconds)))).await
+    };
+    // The top level is the first listing of a restore. Each of these is listed once.
+    let (many, top, checks, changes, lost, silent) = tokio::join!(
+        with_markers("changes/", 33, 1),
+        with_markers("", 1, 33),
+        with_markers("checks/", 1, 33),
+        with_markers("changes/", 1, 33),
+        restore(&|bucket| bucket.lost_listings = 1),
+        restore(&|bucket| bucket.is_silent = true),
     );
-    assert_eq!([many, slow], [Ok(expected.clone()), Ok(expected)]);
-    for error in [silent, silent_later, endless].map(Result::unwrap_err) {
-        assert!(error.contains("within 30 s"), "{error}");
+    for restored in [many, top, checks, changes, lost] {
+        assert_eq!(restored.as_ref(), Ok(&expected));
     }
+    assert_contains(&silent.unwrap_err(), &["within 30 s"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn odd_names_and_a_slow_top_level_do_not_stop_the_backup() {
+    let odd = [
+        "/a",
+        "//a",
+        "./a",
+        "../a",
+        "owner/notes",
+        "full//a",
+        "00000000000000c1",
+        "00000000000000c2//a",
+    ];
+    let content = Content {
+        objects: odd.map(|name| (name.to_owned(), "text".into())).into(),
+        has_delimiter: true,
+        ..Content::default()
+    };
+    let store = Store::simulated(content).await;
+    let mut cluster = Cluster::start(store.configure(Setup::of(1))).await;
+    put(&cluster, "k", "v").await;
+    caught_up(&cluster).await;
+    cluster.node(1).kill();
+    store.bucket().empty_pages.insert("", (1, Duration::from_secs(3600)));
+    cluster.start_member(1).await;
+    let revision = put(&cluster, "k", "later").await;
+    status_where(&cluster, "the upload", |status| status["revision"] == revision).await;
+    store.bucket().empty_pages.clear();
+    assert_eq!(store.restore(&[]).await, Ok(live_hash(&cluster, None).await));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

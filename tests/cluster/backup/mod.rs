@@ -4,6 +4,7 @@
 mod bucket;
 mod destinations;
 mod failures;
+mod lost_data;
 mod restores;
 pub mod s3;
 mod simulation;

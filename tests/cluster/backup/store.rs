@@ -215,7 +215,11 @@ impl Store {
 
     /// Like [`restore`](Self::restore), for the end of the backup of one of several clusters.
     pub(super) async fn restore_cluster(&mut self, cluster_id: &str) -> Result<(u64, String), String> {
-        let url = self.url_of(cluster_id);
+        self.restore_at(self.url_of(cluster_id)).await
+    }
+
+    /// Like [`restore`](Self::restore), for the end of the backup at another URL.
+    pub(super) async fn restore_at(&mut self, url: String) -> Result<(u64, String), String> {
         let top = std::mem::replace(&mut self.url, url);
         let restored = self.restore(&[]).await;
         self.url = top;

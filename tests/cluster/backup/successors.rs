@@ -1,5 +1,7 @@
 //! Later clusters and histories in the destination of their predecessor.
 
+use std::path::Path;
+
 use metcd_harness::{Cluster, SOON, Setup, assert_contains, copy_dir, eventually};
 
 use super::store::Store;
@@ -7,19 +9,47 @@ use super::{caught_up, live_hash, put, status_where};
 use crate::identity::{back_up, metcd, recover, restore};
 
 /// A cluster, and the revision and the hash at the end of its backup.
-struct Written {
-    cluster_id: String,
-    end: (u64, String),
+pub(super) struct Written {
+    pub(super) cluster_id: String,
+    pub(super) end: (u64, String),
 }
 
 /// Starts member 1, and waits until a new value is in its backup.
-async fn write(cluster: &mut Cluster, value: &str) -> Written {
+pub(super) async fn write(cluster: &mut Cluster, value: &str) -> Written {
     cluster.node(1).start();
     put(cluster, "k", value).await;
     caught_up(cluster).await;
     let cluster_id = cluster.status(1).await["cluster_id"].as_str().unwrap().to_owned();
     let end = live_hash(cluster, None).await;
     Written { cluster_id, end }
+}
+
+/// Moves one history to another directory.
+pub(super) fn move_top_level(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for name in ["owner", "full", "parts", "changes", "checks"] {
+        if from.join(name).exists() {
+            std::fs::rename(from.join(name), to.join(name)).unwrap();
+        }
+    }
+}
+
+/// Returns the URLs that `backup list` prints, the newest last. Each other command must reject the plain URL, and print the same URLs.
+async fn listed_urls(store: &Store) -> Vec<String> {
+    let listed = store.backup("list", &[]).await.unwrap();
+    let histories = listed["histories"].as_array().unwrap().iter();
+    let urls = Vec::from_iter(histories.map(|history| history["url"].as_str().unwrap().to_owned()));
+    for error in [
+        store.restore(&[]).await.unwrap_err(),
+        store.restore(&["--revision", "2"]).await.unwrap_err(),
+        store.backup("verify", &["--offline"]).await.unwrap_err(),
+    ] {
+        let printed = error
+            .lines()
+            .filter_map(|line| line.split_once("  from revision ")?.0.split(' ').next_back());
+        assert_eq!(Vec::from_iter(printed), urls, "{error}");
+    }
+    urls
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -47,28 +77,66 @@ pub(super) async fn later_clusters(mut store: Store) {
     cluster.wipe(1);
     restore(&mut cluster, 1, &file, &[]);
     written.push(write(&mut cluster, "from a snapshot").await);
-    cluster.wipe(1);
-    written.push(write(&mut cluster, "empty by mistake").await);
     assert_eq!(store.top_level().await, objects);
 
-    for moment in [&[][..], &["--revision", "2"]] {
-        let error = store.restore(moment).await.unwrap_err();
-        let lines: Vec<&str> = error.lines().filter(|line| line.contains(" from revision ")).collect();
-        assert_eq!(lines.len(), written.len(), "{error}");
-        for (line, one) in lines.iter().zip(&written) {
-            let end = format!("to revision {} (20", one.end.0);
-            assert!(line.contains(&store.url_of(&one.cluster_id)) && line.contains(&end), "{error}");
-        }
+    let urls = listed_urls(&store).await;
+    assert_eq!(urls.len(), written.len(), "{urls:?}");
+    for (url, one) in urls.into_iter().zip(&written) {
+        assert_eq!(store.restore_at(url).await.as_ref(), Ok(&one.end));
     }
     for one in &written {
         assert_eq!(store.restore_cluster(&one.cluster_id).await.as_ref(), Ok(&one.end));
     }
     assert!(store.restore_cluster("00000000000000c1").await.is_err());
+}
 
-    // The newest backup is the default of the commands that change no key.
-    let newest = &written[written.len() - 1].end;
-    assert_eq!(store.windows().await.last().unwrap().1, newest.0);
-    assert_eq!(store.backup("verify", &["--offline"]).await.unwrap()["hash"], newest.1);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_printed_url_selects_one_history_at_any_depth() {
+    let mut store = Store::directory();
+    let mut cluster = Cluster::prepare(store.configure(Setup::of(1))).await;
+    let cluster_id = write(&mut cluster, "first").await.cluster_id;
+    let (top, later) = (Path::new(&store.url).to_owned(), format!("{cluster_id}-2"));
+    let mut ends = Vec::new();
+    // A rollback to 0.8.0 can fill both the top level and the directory. A confirmed history contains the later ones.
+    for directory in [
+        cluster_id.clone(),
+        later.clone(),
+        format!("{later}/{later}"),
+        format!("{later}/{later}/{later}"),
+    ] {
+        ends.push(live_hash(&cluster, None).await);
+        cluster.node(1).kill();
+        let copy = store.dir.path().join("disk").join(ends.len().to_string()).join(directory);
+        move_top_level(&top, &copy);
+        write(&mut cluster, &ends.len().to_string()).await;
+    }
+    ends.push(live_hash(&cluster, None).await);
+    cluster.node(1).kill();
+    for number in 1..ends.len() {
+        let copy = store.dir.path().join("disk").join(number.to_string()).join(".");
+        assert!(
+            std::process::Command::new("cp")
+                .arg("-r")
+                .args([&copy, &top])
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+    std::fs::write(top.join("00000000000000c1"), "no directory").unwrap();
+
+    let urls = listed_urls(&store).await;
+    assert_eq!(urls.len(), ends.len(), "{urls:?}");
+    for (url, end) in urls.iter().zip(&ends) {
+        assert_eq!(store.restore_at(url.clone()).await.as_ref(), Ok(end), "{url}");
+    }
+    for (name, count) in [(cluster_id.clone(), 5), (format!("{cluster_id}-1"), 2), (later, 3)] {
+        assert_contains(&store.restore_cluster(&name).await.unwrap_err(), &[&format!("of {count} clusters")]);
+    }
+    // As a setting, the URL includes the directories that its members can create.
+    let setting = format!("--set=backup.url={}", urls[4]);
+    let output = store.metcd(&["backup", "restore", &setting, "--file=restored.snap"]).await;
+    assert_contains(&String::from_utf8_lossy(&output.stderr), &["of 5 clusters"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,6 +169,29 @@ async fn a_rehearsal_does_not_disturb_the_backup_of_the_running_cluster() {
     let undo = ["--prefix=k", "--revision", &good, "--into", &url, "--timeout=60s"];
     store.backup("restore", &undo).await.unwrap();
     assert_eq!(cluster.get(1, "k").await.1, "later");
+
+    // The printed URL of the first cluster is valid as its setting.
+    cluster.node(2).kill();
+    cluster.nodes.truncate(1);
+    caught_up(&cluster).await;
+    let own = listed_urls(&store).await.pop().unwrap();
+    cluster.node(1).kill();
+    cluster.node(1).set_arg("--set", &format!("backup.url={own}"));
+    let written = write(&mut cluster, "with the printed URL").await;
+    cluster.node(1).kill();
+    let output = store.metcd(&["backup", "verify", &own, "--offline", "--output=json"]).await;
+    let verified: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(
+        [&verified["url"], &verified["cluster_id"], &verified["hash"]],
+        [&own, &written.cluster_id, &written.end.1]
+    );
+
+    // No check passes for the rehearsal while anything remains of the production backup.
+    for directory in ["parts", "owner", "full"] {
+        std::fs::remove_dir_all(Path::new(&store.url).join(directory)).unwrap();
+        assert!(store.backup("verify", &["--offline"]).await.is_err(), "{directory}");
+        assert_contains(&store.backup("list", &[]).await.unwrap_err(), &[&format!("metcd: in {own}: ")]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -198,10 +289,10 @@ async fn each_rollback_of_all_members_continues_the_backup_in_a_directory() {
             .backup("restore", &["--prefix=k", "--revision=2", "--into", &url])
             .await
             .unwrap_err(),
+        store.backup("verify", &["--endpoints", &url]).await.unwrap_err(),
     ] {
-        assert_contains(&error, &["3 clusters or histories", &history(1), &history(2), &history(3)]);
+        assert_contains(&error, &["3 clusters or histories", &store.url_of("."), &history(2), &history(3)]);
     }
-    assert_eq!(store.backup("verify", &["--endpoints", &url]).await.unwrap()["hash"], ends[2].1);
 
     // The advice ends the error, and the backup continues.
     for node in &mut cluster.nodes {

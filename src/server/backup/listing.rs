@@ -112,11 +112,12 @@ impl HttpService for Filter {
             let again = request.clone();
             let repeated = async {
                 sleep(IDLE_TIMEOUT).await;
-                self.page(again).await
+                self.page(again).await.ok().filter(|response| response.status().is_success())
             };
             let response = tokio::select! {
                 response = self.page(request) => response?,
-                response = repeated => response?,
+                // A failed repetition must not cancel the slow request.
+                Some(response) = repeated => response,
             };
             if response.status().is_success() {
                 note_page(page);

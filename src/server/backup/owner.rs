@@ -7,6 +7,7 @@
 //! leader per term, so a confirmed leader that finds another uploader with the same or a higher term has found a copy.
 
 use metcd_core::state::StateReader;
+use metcd_setup::config::advice::BACKUP_RESTORE;
 use prost::Message as _;
 
 use super::BackupError;
@@ -150,8 +151,8 @@ pub(super) fn test_write(destination: &Destination, generation: u64) -> Result<(
 pub(super) fn foreign(destination: &Destination, owner: &str) -> BackupError {
     let url = destination.url();
     BackupError::Foreign(format!(
-        "{url} contains the backup of {owner}, so this cluster writes no backup. If this cluster has lost its data, stop it and run \
-         `metcd backup restore`. Otherwise set backup.url to an unused prefix or directory"
+        "{url} contains the backup of {owner}, so this cluster writes no backup. If this cluster has lost its data, stop all members, \
+         move their data directories away, and run {BACKUP_RESTORE}. Otherwise set backup.url to an unused prefix or directory"
     ))
 }
 

@@ -63,7 +63,12 @@ impl Standby<'_> {
         let is_known = *member.shared.owner.lock() == Some(reported);
         let current = member.location.lock().clone();
         if !is_known || with_record(vec![current], reported)?.is_none() {
-            let Some(location) = with_record(location::histories(member)?, reported)? else {
+            let histories = match location::histories(member) {
+                // The cluster has a backup elsewhere, so the advice to restore would be wrong.
+                Err(BackupError::Foreign(_)) => Vec::new(),
+                histories => histories?,
+            };
+            let Some(location) = with_record(histories, reported)? else {
                 return Err(BackupError::Foreign(format!(
                     "{} on this member lacks the backup that member {uploader} writes: set backup.url to the same bucket or shared \
                      directory on all members",

@@ -42,6 +42,27 @@ async fn members_with_another_or_no_destination_are_reported_and_a_follower_uplo
     cluster.node(3).add_env("METCD__BACKUP__URL", &other.url);
     cluster.node(3).start();
     reports(&cluster, 3, "error", "lacks the backup that member 2 writes").await;
+
+    // The backup of another cluster in the wrong destination is no reason for a restore.
+    cluster.node(3).kill();
+    let foreign = Store::directory();
+    caught_up(&Cluster::start(foreign.configure(Setup::of(1))).await).await;
+    cluster.node(3).add_env("METCD__BACKUP__URL", &foreign.url);
+    cluster.node(3).start();
+    let advice = format!(
+        "{} on this member lacks the backup that member 2 writes: set backup.url to the same",
+        foreign.url
+    );
+    reports(&cluster, 3, "error", &advice).await;
+    cluster.node(3).kill();
+    cluster.node(3).add_env("METCD__BACKUP__URL", &store.url);
+    cluster.start_member(3).await;
+    let is_following = async || {
+        let status = &cluster.status(3).await["backup"];
+        let error = status["error"].to_string();
+        (status["revision"] == revision && !error.contains("lacks the backup")).then_some(())
+    };
+    eventually("the end of the error", SOON, is_following).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -164,13 +164,22 @@ async fn a_cluster_that_started_during_an_outage_reports_the_backup_and_uploads_
             status["error"].to_string().contains("another cluster")
         })
         .await;
-        assert_contains(&status["error"].to_string(), &["`metcd backup restore`", "set backup.url"]);
+        let advice = "stop all members, move their data directories away, and run `metcd backup restore`";
+        assert_contains(&status["error"].to_string(), &[advice, "set backup.url"]);
         assert!(cluster.get(1, "metrics").await.1.contains("metcd_backup_failing 1"));
         assert!(store.backup("verify", &["--endpoints", &cluster.url(1)]).await.is_err());
         cluster.stop(1).await;
         cluster.start_member(1).await;
     }
     assert_eq!(store.bucket().objects, objects);
+
+    cluster.stop(1).await;
+    let data_dir = &cluster.node(1).data_dir;
+    std::fs::rename(data_dir, data_dir.with_extension("away")).unwrap();
+    restore_as_advised(&mut cluster, &store, 1).await;
+    cluster.start_member(1).await;
+    assert_eq!(cluster.get(1, "k").await.1, "first");
+    caught_up(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,12 +1,14 @@
 //! Finds the histories in a destination, and their clusters. `rules.rs` decides on them.
 
 use std::collections::BTreeSet;
+use std::mem::discriminant;
 
 use metcd_setup::config::BackupUrl;
 
 use super::catalog::Catalog;
 use super::destination::Destination;
 use super::names::{self, ChangesName, ClusterDirectory, FullName, Point};
+use super::request::Cause;
 use super::rules::{self, Below, EXACT, Top};
 use super::{BackupError, history, owner};
 
@@ -103,7 +105,8 @@ pub struct ClusterBackup {
 }
 
 impl ClusterBackup {
-    fn new(destination: Destination) -> ClusterBackup {
+    /// Reads the cluster and the period of a history.
+    pub fn new(destination: Destination) -> ClusterBackup {
         let cluster_id = cluster_at(&destination);
         let period = |catalog: Catalog| Some((catalog.fulls.first()?.point, catalog.head()?));
         let in_name = || Some(ClusterDirectory::parse(destination.url().split_last()?.1)?.cluster_id);
@@ -135,6 +138,14 @@ pub fn exact_url(destination: &Destination) -> String {
     destination.url().join(EXACT).to_string()
 }
 
+/// Returns whether a history is in a subdirectory of a URL, at any depth.
+pub fn is_below(destination: &Destination, url: &BackupUrl) -> bool {
+    let parent = |url: &BackupUrl| Some(url.split_last()?.0);
+    // `join` removes a trailing slash.
+    let exact = |url: &BackupUrl| url.join(EXACT).to_string();
+    std::iter::successors(parent(destination.url()), parent).any(|above| exact(&above) == exact(url))
+}
+
 /// Returns the URL that selects each history which a member with this `backup.url` can write.
 pub fn url_of_setting(url: &BackupUrl) -> BackupUrl {
     match url.split_last() {
@@ -147,10 +158,11 @@ pub fn url_of_setting(url: &BackupUrl) -> BackupUrl {
 pub fn find(url: &BackupUrl, open: impl Fn(&BackupUrl) -> Result<Destination, BackupError>) -> Result<Found, BackupError> {
     let mut found = match url.split_last() {
         Some((parent, EXACT)) => vec![open(&parent)?],
-        // After an error, the URL itself is read, which reports the problem. The credentials can also be limited to that URL.
-        Some((parent, name)) => ClusterDirectory::parse(name)
-            .and_then(|selector| selected(open(&parent).ok()?, selector).ok())
-            .unwrap_or_default(),
+        Some((parent, name)) => match ClusterDirectory::parse(name) {
+            // The name of a bucket is no selector.
+            Some(selector) if discriminant(&parent.location) == discriminant(&url.location) => selected(open(&parent)?, selector)?,
+            Some(_) | None => Vec::new(),
+        },
         None => Vec::new(),
     };
     if found.is_empty() {
@@ -170,7 +182,11 @@ pub fn find(url: &BackupUrl, open: impl Fn(&BackupUrl) -> Result<Destination, Ba
 
 /// Returns the histories that the name of a directory selects in `top`.
 fn selected(top: Destination, selector: ClusterDirectory) -> Result<Vec<Destination>, BackupError> {
-    let mut directories = top.cluster_directories()?;
+    let mut directories = match top.list_clusters() {
+        // The credentials can be limited to the directory itself.
+        Err(failure) if failure.cause == Cause::Denied => return Ok(Vec::new()),
+        listed => listed?,
+    };
     directories.retain(|directory| rules::selects(selector, *directory));
     let mut found = histories_in(&top, directories);
     if cluster_at(&top)?.is_some_and(|cluster_id| rules::selects(selector, ClusterDirectory::of(cluster_id))) {

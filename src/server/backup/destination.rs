@@ -223,6 +223,11 @@ impl Destination {
 
     /// Returns the directories of later clusters and histories.
     pub(super) fn cluster_directories(&self) -> Result<BTreeSet<ClusterDirectory>, BackupError> {
+        Ok(self.list_clusters()?)
+    }
+
+    /// Like [`cluster_directories`](Self::cluster_directories), with the cause of a failure.
+    pub(super) fn list_clusters(&self) -> Result<BTreeSet<ClusterDirectory>, Failure> {
         let entries = self.request("list", "the clusters", async || {
             let Some(bucket) = &self.bucket else {
                 return self.in_directory(directory::entries).await;

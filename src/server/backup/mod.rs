@@ -60,7 +60,7 @@ use std::io;
 
 pub use self::catalog::{Catalog, Target, Window};
 pub(crate) use self::clusters::has_history;
-pub use self::clusters::{ClusterBackup, Found, exact_url, find, url_of_setting};
+pub use self::clusters::{ClusterBackup, Found, exact_url, find, is_below, url_of_setting};
 pub use self::destination::Destination;
 pub use self::names::{FullName, Point, format_time};
 pub use self::owner::check_key;

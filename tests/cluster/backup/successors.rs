@@ -141,7 +141,7 @@ async fn each_printed_url_selects_one_history_at_any_depth() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rehearsal_does_not_disturb_the_backup_of_the_running_cluster() {
-    let store = Store::directory();
+    let (store, unused) = (Store::directory(), Store::directory());
     let mut cluster = Cluster::prepare(store.configure(Setup::of(1))).await;
     write(&mut cluster, "original").await;
     let (url, trial) = (cluster.url(1), cluster.joiner(Some(2)));
@@ -158,6 +158,7 @@ async fn a_rehearsal_does_not_disturb_the_backup_of_the_running_cluster() {
     let good = put(&cluster, "k", "later").await.to_string();
     caught_up(&cluster).await;
     cluster.ready(2).await;
+    let rehearsal_id = cluster.status(2).await["cluster_id"].as_str().unwrap().to_owned();
     assert!(cluster.put(2, "k", "rehearsal").await.unwrap().is_success());
     cluster.nodes.swap(0, 1);
     caught_up(&cluster).await;
@@ -191,6 +192,32 @@ async fn a_rehearsal_does_not_disturb_the_backup_of_the_running_cluster() {
         std::fs::remove_dir_all(Path::new(&store.url).join(directory)).unwrap();
         assert!(store.backup("verify", &["--offline"]).await.is_err(), "{directory}");
         assert_contains(&store.backup("list", &[]).await.unwrap_err(), &[&format!("metcd: in {own}: ")]);
+    }
+
+    // If nothing remains, only a URL that names the rehearsal selects it.
+    let rehearsal = store.url_of(&format!("{rehearsal_id}/."));
+    std::fs::remove_dir_all(Path::new(&store.url).join("changes")).unwrap();
+    cluster.node(1).set_arg("--set", &format!("backup.url={}", unused.url));
+    cluster.start_member(1).await;
+    let error = store.backup("verify", &["--endpoints", &url]).await.unwrap_err();
+    assert_contains(
+        &error,
+        &[
+            &format!("does not belong to the cluster {}", written.cluster_id),
+            &format!("the URL {rehearsal}"),
+        ],
+    );
+    for plain in [store.url.clone(), format!("{}/", store.url)] {
+        let output = store.metcd(&["backup", "verify", &plain, "--offline"]).await;
+        assert!(!output.status.success(), "{output:?}");
+        assert_contains(
+            &String::from_utf8_lossy(&output.stderr),
+            &[&format!("--offline and the URL {rehearsal}")],
+        );
+    }
+    for named in [rehearsal, store.url_of(&rehearsal_id)] {
+        let output = store.metcd(&["backup", "verify", &named, "--offline"]).await;
+        assert!(output.status.success(), "{output:?}");
     }
 }
 
@@ -229,6 +256,8 @@ async fn later_clusters_need_neither_the_key_nor_the_objects_of_the_first() {
     let restarted = write(&mut cluster, "restarted").await;
     assert!(store.top_level().await.is_empty());
     assert_eq!(store.restore(&[]).await, Ok(restarted.end));
+    let verified = store.backup("verify", &["--endpoints", &cluster.url(1)]).await.unwrap();
+    assert_eq!(verified["cluster_id"], restarted.cluster_id);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

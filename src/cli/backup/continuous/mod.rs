@@ -44,11 +44,16 @@ impl SourceArgs {
         if self.url.is_some() { &[] } else { &["backup.url"] }
     }
 
-    /// Returns the histories at the URL, and names them if there are several. The arguments take precedence over the configuration.
-    fn find(&self, config: &BackupConfig) -> Result<Found, CliError> {
+    /// The argument takes precedence over the configuration.
+    fn url(&self, config: &BackupConfig) -> Result<BackupUrl, CliError> {
         let given: Option<BackupUrl> = self.url.as_deref().map(str::parse).transpose().map_err(CliError::Usage)?;
         let url = given.or_else(|| config.url.as_ref().map(backup::url_of_setting));
-        let url = url.ok_or_else(|| CliError::usage("specify the URL of the backup, or a --config file with backup.url"))?;
+        url.ok_or_else(|| CliError::usage("specify the URL of the backup, or a --config file with backup.url"))
+    }
+
+    /// Returns the histories at the URL, and names them if there are several.
+    fn find(&self, config: &BackupConfig) -> Result<Found, CliError> {
+        let url = self.url(config)?;
         let open = |url: &BackupUrl| {
             let destination = Destination::new(url, self.key_file.as_deref().or(config.key_file.as_deref()), 0)?;
             Ok(destination.waiting_for_outages(|text| warn(&format!("warning: {text}"))))
@@ -75,13 +80,29 @@ impl SourceArgs {
 
     /// Opens one history. Only the cluster at the endpoints of `running` selects among several, because the newest can be a rehearsal.
     fn open(&self, config: &BackupConfig, running: Option<&ClientArgs>) -> Result<Destination, CliError> {
-        let destination = match (self.find(config)?, running) {
-            (Found::One(destination), _) => *destination,
-            (Found::Several(backups), Some(client)) => of_running_cluster(client, backups)?,
-            (Found::Several(_), None) => return Err(ambiguous()),
+        choose(self.find(config)?, running)
+    }
+
+    /// Like [`open`](Self::open), but the only history below the URL must belong to the running cluster. It can be a rehearsal that
+    /// has outlived the production backup.
+    fn open_to_verify(&self, config: &BackupConfig, running: Option<&ClientArgs>) -> Result<Destination, CliError> {
+        let url = self.url(config)?;
+        let only = match self.find(config)? {
+            Found::One(destination) if backup::is_below(&destination, &url) => ClusterBackup::new(*destination),
+            found @ (Found::One(_) | Found::Several(_)) => return choose(found, running),
         };
-        backup::check_key(&destination)?;
-        Ok(destination)
+        let problem = match running.map(running_cluster).transpose()? {
+            Some(id) if hexadecimal(only.cluster_id).as_ref() == Some(&id) => {
+                return choose(Found::One(Box::new(only.destination)), running);
+            }
+            Some(id) => format!("does not belong to the cluster {id} at the endpoints"),
+            None => "can be a rehearsal".to_owned(),
+        };
+        Err(CliError::Failed(format!(
+            "{url} has no backup at its top level, and the only history below it {problem}: to verify that history, repeat the command \
+             with --offline and the URL {}",
+            backup::exact_url(&only.destination)
+        )))
     }
 
     /// Returns the settings of a configuration file and of the environment.
@@ -90,14 +111,29 @@ impl SourceArgs {
     }
 }
 
+fn choose(found: Found, running: Option<&ClientArgs>) -> Result<Destination, CliError> {
+    let destination = match (found, running) {
+        (Found::One(destination), _) => *destination,
+        (Found::Several(backups), Some(client)) => of_running_cluster(client, backups)?,
+        (Found::Several(_), None) => return Err(ambiguous()),
+    };
+    backup::check_key(&destination)?;
+    Ok(destination)
+}
+
+/// Returns the ID of the cluster at the endpoints.
+fn running_cluster(client: &ClientArgs) -> Result<String, CliError> {
+    let status = runtime()?.block_on(client.session()?.client.status())?;
+    Ok(status["cluster_id"].as_str().unwrap_or_default().to_owned())
+}
+
 fn ambiguous() -> CliError {
     CliError::failed("the URL does not identify one history: repeat the command with one of the URLs above")
 }
 
 /// Selects the only history of the cluster at the endpoints. Several histories of one cluster repeat revisions, times and hashes.
 fn of_running_cluster(client: &ClientArgs, mut backups: Vec<ClusterBackup>) -> Result<Destination, CliError> {
-    let status = runtime()?.block_on(client.session()?.client.status())?;
-    let running = status["cluster_id"].as_str().unwrap_or_default();
+    let running = running_cluster(client)?;
     backups.retain(|backup| hexadecimal(backup.cluster_id).is_some_and(|id| id == running));
     let Some(chosen) = backups.pop() else {
         return Err(CliError::Failed(format!(

@@ -30,7 +30,9 @@ pub(crate) struct VerifyArgs {
 
 pub(super) fn run(client: &ClientArgs, args: &VerifyArgs, interrupt: &Interrupt) -> Result<(), CliError> {
     let running = if args.offline { None } else { Some(client) };
-    let destination = args.source.open(&args.source.settings(args.config.as_deref())?, running)?;
+    let destination = args
+        .source
+        .open_to_verify(&args.source.settings(args.config.as_deref())?, running)?;
     let catalog = Catalog::load(&destination)?;
     // The revision can be compacted during the long restore.
     let end = catalog.end_of_newest_full().filter(|_| !args.offline);

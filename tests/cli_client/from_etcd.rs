@@ -1,15 +1,18 @@
 //! `import --from-etcd`, with the etcd API of a second metcd as the source. `tests/compat/moving` uses a real etcd.
 
-use std::io::{BufRead as _, BufReader, Read as _};
+use std::io::{self, BufRead as _, BufReader, Read as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use metcd_harness::{assert_contains, assert_lacks, program};
 use serde_json::Value;
 
+use crate::etcd_snapshots::etcd::{Etcd, etcdctl, has_etcd};
 use crate::kine::{Behavior, Proxy};
-use crate::support::{Done, Running, Server, free_port, run, until};
+use crate::support::{Done, Running, Server, free_port, run, succeeds, until};
 
 /// A running import.
 struct Import {
@@ -536,6 +539,75 @@ fn oversized_watch_message_starts_a_new_pass_or_fails() {
     let proxy = Proxy::start(&source.url, Behavior::OversizedWatches(u32::MAX));
     let done = run(target.command().args(["import", "--from-etcd", &proxy.url]), b"");
     done.reports(1, &["repeatedly sends"]);
+}
+
+#[test]
+fn changes_that_a_progress_notification_has_overtaken_are_copied() {
+    // Each of these changes keeps the number of keys.
+    for (behavior, changes) in [
+        (Behavior::NoEvents, &[&["put", "a", "2"][..]][..]),
+        (Behavior::NoEvents, &[&["del", "a"], &["put", "c", "1"]]),
+        (Behavior::EarlyProgress, &[&["put", "a", "2"]]),
+    ] {
+        let (source, target) = (Server::start(), Server::start());
+        source.put_each(&["a", "b"], "1");
+        let proxy = Proxy::start(&source.url, behavior);
+        let import = Import::start_at(&proxy.url, &target, &[]);
+        import.says("all keys are copied");
+        target.ok(&["put", "own", "x"]);
+        for change in changes {
+            source.ok(change);
+        }
+        let done = import.switch();
+        assert_eq!(done.code, 0, "{}", done.stderr);
+        assert_eq!(target.ok(&["ls", "--values"]), source.ok(&["ls", "--values"]) + "own\tx\n");
+        // A resumed watch sends the missed events.
+        let has_compared = done.stderr.contains("comparing all keys again");
+        assert_eq!(has_compared, behavior == Behavior::NoEvents, "{}", done.stderr);
+    }
+}
+
+/// Forwards one connection to etcd. Its responses stall after each MiB for longer than the import waits for an event.
+fn forward_unevenly(client: TcpStream, etcd_url: &str) {
+    let etcd = TcpStream::connect(etcd_url.trim_start_matches("http://")).unwrap();
+    let (mut requests, mut to_etcd) = (client.try_clone().unwrap(), etcd.try_clone().unwrap());
+    std::thread::spawn(move || {
+        let _ = io::copy(&mut requests, &mut to_etcd);
+        to_etcd.shutdown(Shutdown::Both)
+    });
+    std::thread::spawn(move || {
+        while io::copy(&mut (&etcd).take(1 << 20), &mut &client).is_ok_and(|bytes| bytes > 0) {
+            std::thread::sleep(Duration::from_millis(400));
+        }
+    });
+}
+
+/// Before 3.4.25 and 3.5.8, as in Debian 12, etcd sends a progress notification ahead of its queued events.
+#[test]
+#[ignore = "extended: sends 30 MB over a slow link"]
+fn backlog_of_the_installed_etcd_is_copied() {
+    if !has_etcd("an import with a backlog") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (source, target) = (Etcd::start(&dir.path().join("etcd"), None), Server::start());
+    let put = |key: &str, value: &str| assert_eq!(etcdctl(&source.url, &format!("put {key} {value}")).code, 0);
+    put("busy", "first");
+    put("owner", "alice");
+    let (listener, etcd_url) = (TcpListener::bind("127.0.0.1:0").unwrap(), source.url.clone());
+    let link = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || listener.incoming().for_each(|client| forward_unevenly(client.unwrap(), &etcd_url)));
+    let import = Import::start_at(&link, &target, &[]);
+    import.says("all keys are copied");
+    import.process.signal("STOP");
+    let body = dir.path().join("body");
+    std::fs::write(&body, format!(r#"{{"key":"YnVzeQ==","value":"{}"}}"#, "eHh4".repeat(100_000))).unwrap();
+    let urls = vec![format!("{}/v3/kv/put", source.url); 100];
+    succeeds(program("curl").args(["-sSf", "-d", &format!("@{}", body.display())]).args(urls));
+    put("owner", "bob");
+    import.process.signal("CONT");
+    let done = import.switch();
+    assert_eq!((done.code, target.ok(&["get", "owner"]).trim()), (0, "bob"), "{}", done.stderr);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A proxy that gives the etcd API of a member the behavior of kine, or makes it omit keys.
+//! A proxy that gives the etcd API of a member the behavior of kine, or makes it omit keys or events.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 pub enum Behavior {
     /// An open range is empty unless it starts at `\0`.
     NoOpenRanges,
-    /// Like `NoOpenRanges`. Leases cannot be queried, and the bounds of a range must be UTF-8, as with PostgreSQL.
+    /// Like `NoOpenRanges`. Leases cannot be queried, a list needs its values, and the bounds of a range must be UTF-8, as with PostgreSQL.
     Kine,
     /// Like `Kine`, before 0.16.3: a range is the folder that its end implies.
     OlderKine,
@@ -28,6 +28,16 @@ pub enum Behavior {
     OversizedWatches(u32),
     /// Each page but the first is empty. Counts and single keys are correct.
     OnlyFirstPage,
+    /// Each watch sends progress notifications, but no events.
+    NoEvents,
+    /// The first watch ends after a progress notification that has overtaken its events.
+    EarlyProgress,
+}
+
+#[derive(prost::Message)]
+struct WatchResponse {
+    #[prost(bytes = "vec", repeated, tag = "11")]
+    events: Vec<Vec<u8>>,
 }
 
 #[derive(prost::Message)]
@@ -40,6 +50,8 @@ struct RangeRequest {
     limit: i64,
     #[prost(int64, tag = "4")]
     revision: i64,
+    #[prost(bool, tag = "8")]
+    keys_only: bool,
     #[prost(bool, tag = "9")]
     count_only: bool,
 }
@@ -78,12 +90,14 @@ fn unknown(message: &'static str) -> Response {
 async fn forward(State((member_url, behavior, watches)): State<(String, Behavior, Arc<AtomicU32>)>, request: Request) -> Response {
     let (mut head, mut body) = request.into_parts();
     let is_kine = matches!(behavior, Behavior::Kine | Behavior::OlderKine | Behavior::ShortKine);
-    let mut is_oversized = false;
+    let (mut is_oversized, mut loses_events) = (false, false);
     match head.uri.path() {
         "/etcdserverpb.Lease/LeaseTimeToLive" if is_kine => return unknown("lease time to live is not supported"),
         "/etcdserverpb.Lease/LeaseLeases" if is_kine => return unknown("lease leases is not supported"),
         "/etcdserverpb.Watch/Watch" => {
-            is_oversized = matches!(behavior, Behavior::OversizedWatches(count) if watches.fetch_add(1, Ordering::Relaxed) < count);
+            let earlier = watches.fetch_add(1, Ordering::Relaxed);
+            is_oversized = matches!(behavior, Behavior::OversizedWatches(count) if earlier < count);
+            loses_events = behavior == Behavior::NoEvents || behavior == Behavior::EarlyProgress && earlier == 0;
         }
         "/etcdserverpb.KV/Range" => {
             let mut range = RangeRequest::decode(body.collect().await.unwrap().to_bytes().slice(5..)).unwrap();
@@ -99,6 +113,9 @@ async fn forward(State((member_url, behavior, watches)): State<(String, Behavior
             if is_kine && [&range.key, &range.range_end].iter().any(|bound| str::from_utf8(bound).is_err()) {
                 return unknown("invalid byte sequence for encoding UTF8");
             }
+            if is_kine && range.keys_only {
+                return unknown("keysOnly is unsupported");
+            }
             let is_empty = range.range_end == b"\0" || behavior == Behavior::OnlyFirstPage && range.key.ends_with(b"\0");
             if is_empty && range.key != b"\0" {
                 range.range_end = vec![1];
@@ -113,9 +130,35 @@ async fn forward(State((member_url, behavior, watches)): State<(String, Behavior
     head.uri = format!("{member_url}{}", head.uri.path()).parse().unwrap();
     let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
     let response = client.request(Request::from_parts(head, body)).await.unwrap().into_response();
+    if loses_events {
+        return response.map(|body| without_events(body, behavior == Behavior::EarlyProgress));
+    }
     if !is_oversized {
         return response;
     }
     let oversized = stream::iter([Ok(Bytes::from_static(&[0, 0x40, 0, 0, 0]))]).chain(stream::pending());
     response.map(|body| Body::from_stream(body.into_data_stream().take(1).chain(oversized)))
+}
+
+/// Removes the messages with events from a watch. With `ends_early`, the next other message is the last one.
+fn without_events(body: Body, ends_early: bool) -> Body {
+    let start = Some((body.into_data_stream(), Vec::new(), false));
+    Body::from_stream(stream::unfold(start, move |state| async move {
+        let (mut chunks, mut buffer, mut has_lost) = state?;
+        loop {
+            let length = buffer
+                .get(1..5)
+                .map(|bytes: &[u8]| 5 + u32::from_be_bytes(bytes.try_into().unwrap()) as usize);
+            let Some(length) = length.filter(|length| *length <= buffer.len()) else {
+                buffer.extend_from_slice(&chunks.next().await?.ok()?);
+                continue;
+            };
+            let message = Vec::from_iter(buffer.drain(..length));
+            if WatchResponse::decode(&message[5..]).unwrap().events.is_empty() {
+                let rest = (!ends_early || !has_lost).then_some((chunks, buffer, has_lost));
+                return Some((Ok::<_, axum::Error>(message), rest));
+            }
+            has_lost = true;
+        }
+    }))
 }

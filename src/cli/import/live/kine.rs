@@ -3,6 +3,7 @@
 //! - Only a folder is a range in all releases. Before 0.16.3, kine derives the folder from the end of a range, and any other range is empty.
 //!   The import therefore reads a complete folder, and selects the keys itself.
 //! - Up to 0.17.0, a watch without a revision first sends the complete table. No release splits a message of a watch.
+//! - Older releases reject a list without values.
 //! - A lease is not stored. Its ID is a TTL, after which kine deletes each key that was not written again.
 //! - With PostgreSQL and MySQL, a page can lack a write with a lower revision whose transaction commits later. The watch has that write.
 

@@ -4,8 +4,11 @@
 //! applied if it is newer than the page of its key. Puts to unread keys are skipped, because a later page contains them. When the watch
 //! reaches the revision of the last page, the target equals the source at that revision.
 //!
+//! Before 3.4.25 and 3.5.8, etcd sends a progress notification ahead of its queued events. The position of the mirror is therefore only a
+//! claim, which [`verify`](super::verify) confirms with a read, and a watch resumes after its last event.
+//!
 //! *Invariants*
-//! - At most one page and one batch of changes are in memory, and a hash of each key.
+//! - At most one page and one batch of changes are in memory, and a hash and the revision of each key.
 //! - A key is deleted only after its event, or after a read of that key has confirmed its absence.
 //! - A key that only the target has is deleted, kept or reported, as [`Surplus`] decides.
 //! - Every step is cancel safe: events stay in `pending` until they are written.
@@ -19,13 +22,13 @@ use metcd_client::{ClientError, Range};
 use metcd_server::api::etcd::client::{Code, Trouble};
 use metcd_storage::etcd_proto::mvccpb::event::EventType;
 use metcd_storage::etcd_proto::mvccpb::{Event, KeyValue};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::leases::{Ensured, Fault, Leases};
 use super::report::Report;
 use super::source::{Page, Source, Span, Watch, WatchMessage};
 use super::target::{Changes, Target, Written};
-use super::verify::{KeySample, KeySet};
+use super::verify::{KeySample, Versions};
 use crate::cli::CliError;
 use crate::cli::changes::batch::Change;
 use crate::cli::keys::kv::shortened;
@@ -35,6 +38,8 @@ const MAX_PENDING: usize = 1000;
 const MAX_PENDING_BYTES: usize = 4 << 20;
 /// Interval for requesting progress notifications from an idle watch.
 const ASK_EVERY: Duration = Duration::from_millis(200);
+/// A watch without events for this time counts as having no backlog.
+const LATE_EVENTS: Duration = Duration::from_secs(1);
 /// The import fails if more keys than this are too large for the target.
 const MAX_REFUSED: usize = 1000;
 /// Number of oversized keys that are reported individually.
@@ -99,16 +104,18 @@ pub(super) struct Mirror {
     pending_bytes: usize,
     /// All events up to this revision were received. 0 before the first watch.
     received: i64,
-    /// Everything up to this revision is written.
+    /// The revision of the last progress notification.
+    announced: i64,
+    /// Everything up to this revision is written, according to the watch.
     pub(super) position: i64,
     /// The revision to reach.
     goal: i64,
     /// Changes applied since the last full pass.
     changes: u64,
     /// The keys of the source, according to the pages of the last pass and the later events.
-    pub(super) keys: KeySet,
+    pub(super) keys: Versions,
     /// Like `keys`, for the keys that were read and are not wanted.
-    pub(super) unwanted: KeySet,
+    pub(super) unwanted: Versions,
     /// Keys that were skipped because their lease has expired, with that lease. Their delete events follow.
     pub(super) expired: BTreeMap<Bytes, i64>,
     /// Keys that are too large for the target, and why.
@@ -123,22 +130,25 @@ struct Pass {
     read: Vec<(Option<Bytes>, i64)>,
     /// Set if the target may already contain keys, so that pages must be compared.
     compares: Option<Ours>,
+    /// The keys of [`Ours::Copied`].
+    copied: Versions,
 }
 
 /// Identifies keys that this import created. They are deleted if the source no longer has them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ours {
-    None,
     /// Keys modified after this revision of the target.
     After(u64),
+    /// Keys that the source had before this pass.
+    Copied,
 }
 
 impl Surplus {
-    /// Returns the keys that a pass deletes if the watch has missed no deletion.
+    /// Returns the keys that a pass deletes if it knows each key that this run has copied.
     fn deleted(self) -> Ours {
         match self {
             Surplus::Delete => Ours::After(0),
-            Surplus::Reject | Surplus::Keep => Ours::None,
+            Surplus::Reject | Surplus::Keep => Ours::Copied,
         }
     }
 }
@@ -149,6 +159,16 @@ impl Pass {
             next: Some(span.start.clone()),
             read: Vec::new(),
             compares,
+            copied: Versions::default(),
+        }
+    }
+
+    /// Returns whether a key of the target is deleted if the source lacks it.
+    fn is_ours(&self, key: &[u8], mod_revision: u64) -> bool {
+        match self.compares {
+            Some(Ours::After(revision)) => mod_revision > revision,
+            Some(Ours::Copied) => self.copied.revision(key).is_some(),
+            None => false,
         }
     }
 
@@ -203,11 +223,12 @@ impl Mirror {
             pending: Changes::new(),
             pending_bytes: 0,
             received: 0,
+            announced: 0,
             position: 0,
             goal: 0,
             changes: 0,
-            keys: KeySet::default(),
-            unwanted: KeySet::default(),
+            keys: Versions::default(),
+            unwanted: Versions::default(),
             expired: BTreeMap::new(),
             refused: BTreeMap::new(),
         }
@@ -218,7 +239,7 @@ impl Mirror {
         if self.surplus != Surplus::Reject {
             return Ok(());
         }
-        let count = self.surplus_keys.keys.count();
+        let count = self.surplus_keys.count();
         if count > 0 {
             let example = self
                 .surplus_keys
@@ -238,8 +259,23 @@ impl Mirror {
     /// Runs until the target has all changes up to `revision`.
     pub(super) async fn reach(&mut self, revision: i64) -> Result<(), CliError> {
         self.goal = revision;
+        // A canceled step can have left events from before the position.
+        self.write().await?;
         while self.pass.is_some() || self.position < self.goal {
             self.step().await?;
+        }
+        Ok(())
+    }
+
+    /// Applies the events up to the position that a progress notification has overtaken, until they stop arriving.
+    pub(super) async fn take_late_events(&mut self) -> Result<(), CliError> {
+        let (claimed, mut last_event) = (self.position, Instant::now());
+        while self.received < claimed && last_event.elapsed() < LATE_EVENTS {
+            let received = self.received;
+            self.step().await?;
+            if self.received > received {
+                last_event = Instant::now();
+            }
         }
         Ok(())
     }
@@ -301,10 +337,10 @@ impl Mirror {
             }
             watch => watch.map_err(Fault::Source)?,
         };
-        if !is_new && watch.revision < self.received {
+        if !is_new && watch.revision < self.position {
             // The member may be lagging, so confirm with a linearizable read.
             let revision = self.source.revision(&self.scope.read).await.map_err(Fault::Source)?;
-            if revision < self.received {
+            if revision < self.position {
                 self.begin_again("the revision of etcd has decreased");
                 return Ok(());
             }
@@ -315,25 +351,35 @@ impl Mirror {
 
     /// Discards the watch and its events, and starts a new pass.
     fn begin_again(&mut self, why: &str) {
-        self.watch = None;
-        self.pending.clear();
-        self.pending_bytes = 0;
-        (self.received, self.position) = (0, 0);
+        self.discard_watch();
         self.compare_again(why);
     }
 
+    fn discard_watch(&mut self) {
+        self.watch = None;
+        self.pending.clear();
+        self.pending_bytes = 0;
+        (self.received, self.announced, self.position) = (0, 0, 0);
+    }
+
     fn compare_again(&mut self, why: &str) {
-        self.start_pass(why, Ours::After(self.ours_after));
+        self.start_pass(why, Ours::After(self.ours_after), Versions::default());
     }
 
-    /// Starts a new pass after a failed verification. The watch has missed no deletion, so new keys of the target's own clients stay.
-    pub(super) fn look_for_missing_keys(&mut self) {
-        self.start_pass("the numbers of keys differ", self.surplus.deleted());
+    /// Starts a new watch and a new pass after a failed verification. All copied keys are known, so new keys of the target's own clients
+    /// stay.
+    pub(super) fn repair(&mut self) {
+        self.discard_watch();
+        let copied = std::mem::take(&mut self.keys);
+        self.start_pass("a read of etcd does not confirm the copy", self.surplus.deleted(), copied);
     }
 
-    fn start_pass(&mut self, why: &str, ours: Ours) {
+    fn start_pass(&mut self, why: &str, ours: Ours, copied: Versions) {
         self.report.say(&format!("{why}: comparing all keys again"));
-        self.pass = Some(Pass::new(&self.scope.read, Some(ours)));
+        self.pass = Some(Pass {
+            copied,
+            ..Pass::new(&self.scope.read, Some(ours))
+        });
         (self.keys, self.unwanted, self.surplus_keys) = Default::default();
         self.expired.clear();
     }
@@ -347,7 +393,7 @@ impl Mirror {
                 }
                 self.received = self.received.max(last - i64::from(is_part));
             }
-            Ok(WatchMessage::Progress(revision)) => self.received = self.received.max(revision),
+            Ok(WatchMessage::Progress(revision)) => self.announced = self.announced.max(revision),
             Ok(WatchMessage::Compacted) => self.begin_again("etcd has compacted changes that were not copied yet"),
             Ok(WatchMessage::TooLarge) if self.oversized == MAX_OVERSIZED => {
                 return Err(CliError::failed(
@@ -371,19 +417,19 @@ impl Mirror {
         let revision = if self.source.is_kine() { i64::MAX } else { kv.mod_revision };
         let is_in_a_page = self.pass.as_ref().is_some_and(|pass| !pass.lacks(&kv.key, revision, is_delete));
         // A page can lack a key of the target because of this deletion.
-        let explains_surplus = is_delete && self.surplus_keys.keys.contains(&kv.key);
+        let explains_surplus = is_delete && self.surplus_keys.contains(&kv.key);
         if is_in_a_page && !explains_surplus {
             return;
         }
         let keys = self.set_for(&kv.key);
         match is_delete {
             true => keys.remove(&kv.key),
-            false => keys.insert(&kv.key),
+            false => keys.insert(&kv.key, kv.mod_revision),
         }
         if !self.scope.wanted.contains(&kv.key) {
             return;
         }
-        self.surplus_keys.keys.remove(&kv.key);
+        self.surplus_keys.remove(&kv.key);
         self.pending_bytes += kv.key.len() + kv.value.len();
         let key = kv.key.clone();
         let change = if is_delete { Change::Delete } else { put(kv) };
@@ -391,7 +437,7 @@ impl Mirror {
         self.changes += 1;
     }
 
-    fn set_for(&mut self, key: &[u8]) -> &mut KeySet {
+    fn set_for(&mut self, key: &[u8]) -> &mut Versions {
         if self.scope.wanted.contains(key) {
             &mut self.keys
         } else {
@@ -407,7 +453,7 @@ impl Mirror {
             self.pending.clear();
             self.pending_bytes = 0;
         }
-        self.position = self.received;
+        self.position = self.received.max(self.announced);
         if let Some(pass) = &self.pass {
             if pass.complete_at().is_some_and(|revision| revision <= self.position) {
                 self.pass = None;
@@ -422,21 +468,19 @@ impl Mirror {
     /// Reads a page and applies it to the target.
     async fn read(&mut self) -> Result<(), CliError> {
         let Some(pass) = &self.pass else { return Ok(()) };
-        let (Some(next), compares) = (pass.next.clone(), pass.compares) else {
-            return Ok(());
-        };
+        let Some(next) = pass.next.clone() else { return Ok(()) };
         let page = self.source.page(&self.scope.read.from(next.clone())).await.map_err(Fault::Source)?;
         let Page {
             mut kvs,
             revision,
             next: end,
         } = page;
-        let keys = Vec::from_iter(kvs.iter().map(|kv| kv.key.clone()));
+        let keys = Vec::from_iter(kvs.iter().map(|kv| (kv.key.clone(), kv.mod_revision)));
         kvs.retain(|kv| self.scope.wanted.contains(&kv.key));
-        let found = if let Some(ours) = compares
+        let found = if pass.compares.is_some()
             && let Some(there) = self.scope.of_page(&next, end.as_ref())
         {
-            let compare = async || difference(&self.target, &there, &kvs, ours, self.surplus_keys.empty_part()).await;
+            let compare = async || difference(&self.target, &there, &kvs, pass, self.surplus_keys.empty_part()).await;
             self.target.persist(compare).await?
         } else {
             Difference {
@@ -449,7 +493,7 @@ impl Mirror {
         // `make` may have started a new pass.
         if let Some(pass) = self.pass.as_mut().filter(|pass| pass.next.as_ref() == Some(&next)) {
             pass.add(end, revision);
-            keys.iter().for_each(|key| self.set_for(key).insert(key));
+            keys.iter().for_each(|(key, revision)| self.set_for(key).insert(key, *revision));
             self.surplus_keys.merge(found.surplus_keys);
             self.report.copied(keys.len() as u64);
         }
@@ -532,12 +576,12 @@ struct Difference {
     surplus_keys: KeySample,
 }
 
-/// Compares the target with a page. Keys that exist only in the target are deleted if they match `ours`.
+/// Compares the target with a page. Keys that exist only in the target are deleted if the pass counts them as ours.
 async fn difference(
     target: &Target,
     range: &Range,
     page: &[KeyValue],
-    ours: Ours,
+    pass: &Pass,
     mut surplus_keys: KeySample,
 ) -> Result<Difference, ClientError> {
     let mut scan = target.scan(range).await?;
@@ -550,7 +594,7 @@ async fn difference(
         match page.next_if(|kv| kv.key[..] == there.key[..]) {
             Some(kv) if kv.value[..] == there.value[..] && kv.lease.cast_unsigned() == there.lease.unwrap_or(0) => {}
             Some(kv) => drop(changes.insert(kv.key.clone(), put(kv.clone()))),
-            None if matches!(ours, Ours::After(revision) if there.mod_revision > revision) => {
+            None if pass.is_ours(&there.key, there.mod_revision) => {
                 changes.insert(there.key.into(), Change::Delete);
             }
             None => surplus_keys.insert(&there.key),
@@ -617,7 +661,7 @@ mod tests {
 
     #[test]
     fn deletion_in_an_unread_page_is_applied_to_an_earlier_import() {
-        let mut pass = Pass::new(&Span::prefix(b""), Some(Ours::None));
+        let mut pass = Pass::new(&Span::prefix(b""), Some(Ours::Copied));
         pass.add(KeySpan::single(b"f").end, 10);
         assert!(pass.lacks(b"g", 9, true) && !pass.lacks(b"g", 9, false));
         assert!(!pass.lacks(b"f", 9, true), "its page was read later");

@@ -260,7 +260,8 @@ async fn last_changes(mirror: &mut Mirror, is_switch: bool) -> Result<Last, CliE
         verified = None;
         // A lease can expire during the verification. The source then gets a further chance to become idle.
         if revision <= earlier {
-            revision = verified.insert(verify(mirror).await?).1;
+            verified = Some(verify(mirror).await?);
+            revision = mirror.source.revision(&span).await.map_err(silent)?;
         }
         is_written = revision > earlier;
     }

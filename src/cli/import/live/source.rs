@@ -121,7 +121,7 @@ pub(super) struct LeaseTime {
     pub(super) granted: Duration,
 }
 
-/// An etcd cluster. Each clone has its own connection.
+/// An etcd cluster. Each clone has its own connection and page size.
 pub(super) struct Source {
     urls: Arc<[MemberUrl]>,
     trust: Trust,
@@ -150,6 +150,8 @@ impl Clone for Source {
             login: self.login.clone(),
             report: self.report.clone(),
             connection: None,
+            page_keys: FIRST_PAGE_KEYS,
+            shared: 0,
             ..*self
         }
     }
@@ -238,12 +240,34 @@ impl Source {
 
     /// Reads the first page of a range at the current revision.
     pub(super) async fn page(&mut self, span: &Span) -> Result<Page, Trouble> {
+        let page = self.read_page(span, RangeRequest::default()).await?;
+        let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 1).sum();
+        if let Some(average) = bytes.checked_div(page.kvs.len()) {
+            let fitting = PAGE_BYTES / average.max(1);
+            self.page_keys = fitting.clamp(1, (self.page_keys * 4).min(MAX_PAGE_KEYS));
+        }
+        Ok(page)
+    }
+
+    /// Reads the first page of a range at `revision`, possibly without values. These pages do not grow, because etcd loads their values.
+    pub(super) async fn page_of_keys(&mut self, span: &Span, revision: i64) -> Result<Page, Trouble> {
+        let options = RangeRequest {
+            revision,
+            keys_only: !self.is_kine,
+            ..RangeRequest::default()
+        };
+        self.read_page(span, options).await
+    }
+
+    async fn read_page(&mut self, span: &Span, options: RangeRequest) -> Result<Page, Trouble> {
         loop {
             // A subrange is no folder of kine.
             let part = span.part(if self.is_kine() { 0 } else { self.shared });
             let request = RangeRequest {
+                key: part.start.clone(),
+                range_end: part.end.clone(),
                 limit: self.page_keys as i64,
-                ..part.request()
+                ..options.clone()
             };
             let mut response = match self.range(request).await {
                 Err(Trouble::TooLarge(_)) if self.page_keys > 1 => {
@@ -253,11 +277,6 @@ impl Source {
                 response => response?,
             };
             sort(&mut response, &part)?;
-            let bytes: usize = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 1).sum();
-            if let Some(average) = bytes.checked_div(response.kvs.len()) {
-                let fitting = PAGE_BYTES / average.max(1);
-                self.page_keys = fitting.clamp(1, (self.page_keys * 4).min(MAX_PAGE_KEYS));
-            }
             let next = match (response.kvs.first(), response.kvs.last()) {
                 (Some(first), Some(last)) if response.more => {
                     if response.count.cast_unsigned() > (response.kvs.len() * PAGES_IN_A_PART) as u64 {
@@ -493,7 +512,7 @@ pub(super) enum WatchMessage {
         /// More events of the last revision follow.
         is_part: bool,
     },
-    /// All events up to this revision were sent.
+    /// The server claims to have sent all events up to this revision.
     Progress(i64),
     /// The start revision is compacted.
     Compacted,

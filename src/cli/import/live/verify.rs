@@ -1,4 +1,5 @@
-//! Verifies a copy with the number of keys that the source counts. Both numbers refer to one revision, so writes do not affect the result.
+//! Verifies a copy with a read of the source: its number of keys, and the `mod_revision` of each key. The read has the revision that the
+//! mirror claims to have reached, so writes do not affect the result.
 //!
 //! A source that misreads a range counts it wrongly too. Other requests therefore confirm the range: an import fails without keys, and
 //! kine must return its health key and count no key outside of the range.
@@ -6,7 +7,7 @@
 //! metcd has acknowledged each received key, so only its clients or a lease can have removed a key. The count of metcd therefore starts
 //! no new pass, which would revert the writes of clients that have switched early.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
@@ -18,21 +19,55 @@ use super::kine;
 use super::leases::Fault;
 use super::mirror::Mirror;
 use crate::cli::CliError;
+use crate::cli::keys::kv::shortened;
 
-/// Checks before and after a new comparison of all keys. A check can meet a compaction or the expiry of a lease.
+/// Checks before and after a new comparison of all keys. A check can meet a compaction, late events or the expiry of a lease.
 const CHECKS: u32 = 3;
+const ALL_CHECKS: u32 = 2 * CHECKS;
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Counts distinct keys with up to 32 bytes each. A new set has other hashes, so a collision does not repeat.
+/// The `mod_revision` of each key, by the hash of the key. A new map has other hashes, so a collision does not repeat.
 #[derive(Default)]
-pub(super) struct KeySet {
-    hashes: HashSet<u64>,
+pub(super) struct Versions {
+    revisions: HashMap<u64, i64>,
     hasher: RandomState,
 }
 
-impl KeySet {
+impl Versions {
+    pub(super) fn insert(&mut self, key: &[u8], revision: i64) {
+        self.revisions.insert(self.hasher.hash_one(key), revision);
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        self.revisions.remove(&self.hasher.hash_one(key));
+    }
+
+    pub(super) fn revision(&self, key: &[u8]) -> Option<i64> {
+        self.revisions.get(&self.hasher.hash_one(key)).copied()
+    }
+
+    fn count(&self) -> u64 {
+        self.revisions.len() as u64
+    }
+}
+
+/// A set of hashes that can name one of its keys in a message.
+#[derive(Default)]
+pub(super) struct KeySample {
+    hashes: HashSet<u64>,
+    hasher: RandomState,
+    /// The first keys that were inserted.
+    examples: Vec<Vec<u8>>,
+}
+
+impl KeySample {
+    const EXAMPLES: usize = 10;
+
     pub(super) fn insert(&mut self, key: &[u8]) {
         self.hashes.insert(self.hasher.hash_one(key));
+        if self.examples.len() < Self::EXAMPLES {
+            self.examples.push(key.to_vec());
+        }
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
@@ -43,44 +78,26 @@ impl KeySet {
         self.hashes.contains(&self.hasher.hash_one(key))
     }
 
-    pub(super) fn count(&self) -> u64 {
-        self.hashes.len() as u64
-    }
-}
-
-/// A set that can name one of its keys in a message.
-#[derive(Default)]
-pub(super) struct KeySample {
-    pub(super) keys: KeySet,
-    /// The first keys that were inserted.
-    examples: Vec<Vec<u8>>,
-}
-
-impl KeySample {
-    const EXAMPLES: usize = 10;
-
-    pub(super) fn insert(&mut self, key: &[u8]) {
-        self.keys.insert(key);
-        if self.examples.len() < Self::EXAMPLES {
-            self.examples.push(key.to_vec());
-        }
+    pub(super) fn count(&self) -> usize {
+        self.hashes.len()
     }
 
     /// Returns a set for [`merge`](Self::merge), which needs equal hashes.
     pub(super) fn empty_part(&self) -> KeySample {
-        let mut part = KeySample::default();
-        part.keys.hasher = self.keys.hasher.clone();
-        part
+        KeySample {
+            hasher: self.hasher.clone(),
+            ..KeySample::default()
+        }
     }
 
     pub(super) fn merge(&mut self, part: KeySample) {
-        self.keys.hashes.extend(part.keys.hashes);
+        self.hashes.extend(part.hashes);
         self.examples.extend(part.examples);
         self.examples.truncate(Self::EXAMPLES);
     }
 
     pub(super) fn example(&self) -> Option<&[u8]> {
-        self.examples.iter().map(Vec::as_slice).find(|key| self.keys.contains(key))
+        self.examples.iter().map(Vec::as_slice).find(|key| self.contains(key))
     }
 }
 
@@ -89,64 +106,78 @@ pub(super) async fn verify(mirror: &mut Mirror) -> Result<(i64, i64), CliError> 
     let span = mirror.scope.read.clone();
     let mut number = 0;
     loop {
-        let counted = mirror.source.count(&span).await.map_err(Fault::Source)?;
-        mirror.reach(counted.1).await?;
+        let revision = mirror.source.revision(&span).await.map_err(Fault::Source)?;
+        mirror.reach(revision).await?;
         number += 1;
-        let problem = match check(mirror, counted).await? {
-            Ok(keys) => return Ok((keys, mirror.position)),
-            Err(problem) => problem,
+        let problem = match find_problem(mirror).await {
+            Ok(None) => return Ok((mirror.keys.count().cast_signed(), mirror.position)),
+            Ok(Some(problem)) => problem,
+            Err(Trouble::Refused(status)) if status.code == Code::OutOfRange => {
+                "etcd compacts its history before the keys can be compared: stop its clients".to_owned()
+            }
+            Err(trouble) => return Err(Fault::Source(trouble).into()),
         };
-        if number == 2 * CHECKS {
-            return Err(CliError::Failed(problem));
-        }
-        if number == CHECKS {
-            mirror.look_for_missing_keys();
+        match number {
+            CHECKS => mirror.repair(),
+            ALL_CHECKS => return Err(CliError::Failed(problem)),
+            _ => mirror.take_late_events().await?,
         }
         sleep(PAUSE).await;
     }
 }
 
-/// Returns the number of copied keys at the position of the mirror, or the problem.
-async fn check(mirror: &mut Mirror, (mut keys, revision): (i64, i64)) -> Result<Result<i64, String>, CliError> {
-    if mirror.position != revision {
-        let span = mirror.scope.read.clone();
-        keys = match mirror.source.count_at(&span, mirror.position).await {
-            Err(Trouble::Refused(status)) if status.code == Code::OutOfRange => {
-                return Ok(Err(
-                    "etcd compacts its history before the keys can be counted: stop its clients".to_owned()
-                ));
-            }
-            counted => counted.map_err(Fault::Source)?.0,
-        };
-    }
+/// Returns the reason why the source does not confirm the copy at the position of the mirror.
+async fn find_problem(mirror: &mut Mirror) -> Result<Option<String>, Trouble> {
+    let (counted, _) = mirror.source.count_at(&mirror.scope.read, mirror.position).await?;
     let received = mirror.keys.count() + mirror.unwanted.count();
-    if received != keys.cast_unsigned() {
-        return Ok(Err(format!(
-            "etcd counts {keys} keys, but has returned {received}: if it is another server with etcd's API, copy each --prefix separately"
-        )));
+    let wrong_count = |returned| {
+        Ok(Some(format!(
+            "etcd counts {counted} keys, but has returned {returned}: if it is another server with etcd's API, copy each --prefix \
+             separately"
+        )))
+    };
+    if received != counted.cast_unsigned() {
+        return wrong_count(received);
+    }
+    // A new connection does not wait behind the backlog of the watch.
+    let (mut source, mut next, mut listed) = (mirror.source.clone(), Some(mirror.scope.read.start.clone()), 0);
+    while let Some(start) = next {
+        let page = source.page_of_keys(&mirror.scope.read.from(start), mirror.position).await?;
+        if let Some(kv) = page.kvs.iter().find(|kv| copied_revision(mirror, &kv.key) != Some(kv.mod_revision)) {
+            let (key, revision) = (shortened(&kv.key), kv.mod_revision);
+            return Ok(Some(format!(
+                "etcd has not sent the change of the key {key} at revision {revision}: stop its clients"
+            )));
+        }
+        (next, listed) = (page.next, listed + page.kvs.len() as u64);
+    }
+    if listed != received {
+        return wrong_count(listed);
     }
     if lacks_health_key(mirror).await? {
-        return Ok(Err(
+        return Ok(Some(
             "kine has the key /registry/health, but omits it from its list: use a kine from 0.14 on".to_owned(),
         ));
     }
     let expired = Vec::from_iter(mirror.expired.keys().cloned());
-    let current = mirror.source.get(&expired).await.map_err(Fault::Source)?;
-    if let Some(kv) = current.iter().find(|kv| mirror.expired.get(&kv.key) == Some(&kv.lease)) {
-        let (key, lease) = (crate::cli::keys::kv::shortened(&kv.key), kv.lease);
-        return Ok(Err(format!(
-            "etcd has the key {key} without its lease {lease:x}: write that key again"
-        )));
-    }
-    Ok(Ok(mirror.keys.count().cast_signed()))
+    let current = mirror.source.get(&expired).await?;
+    let without_lease = current.iter().find(|kv| mirror.expired.get(&kv.key) == Some(&kv.lease));
+    Ok(without_lease.map(|kv| {
+        let (key, lease) = (shortened(&kv.key), kv.lease);
+        format!("etcd has the key {key} without its lease {lease:x}: write that key again")
+    }))
+}
+
+fn copied_revision(mirror: &Mirror, key: &[u8]) -> Option<i64> {
+    mirror.keys.revision(key).or_else(|| mirror.unwanted.revision(key))
 }
 
 /// Whether a single read of kine finds the one key that must have been in its pages.
-async fn lacks_health_key(mirror: &mut Mirror) -> Result<bool, Fault> {
+async fn lacks_health_key(mirror: &mut Mirror) -> Result<bool, Trouble> {
     let key = kine::HEALTH_KEY;
-    if !mirror.source.is_kine() || !mirror.scope.read.contains(key) || mirror.keys.contains(key) || mirror.unwanted.contains(key) {
+    if !mirror.source.is_kine() || !mirror.scope.read.contains(key) || copied_revision(mirror, key).is_some() {
         return Ok(false);
     }
-    let found = mirror.source.get(&[Bytes::from_static(key)]).await.map_err(Fault::Source)?;
+    let found = mirror.source.get(&[Bytes::from_static(key)]).await?;
     Ok(!found.is_empty())
 }

@@ -1,8 +1,8 @@
 //! Input formats of `import`, and errors for the files of other programs.
 
-use metcd_harness::assert_contains;
+use metcd_harness::{assert_contains, program};
 
-use crate::support::{Done, Server, is_one_error, marked_utf16, metcd, run};
+use crate::support::{Done, Server, is_one_error, marked_utf16, metcd, run, succeeds};
 
 /// Output of `etcdctl get --prefix "" -w json`: `/a` has a lease, `bin` a binary value, and `empty` no value field.
 const ETCD: &str = concat!(
@@ -31,7 +31,7 @@ pub fn imports(server: &Server, args: &[&str], input: impl AsRef<[u8]>, count: u
 pub fn rejects(server: &Server, args: &[&str], input: impl AsRef<[u8]>, why: &str) {
     let done = import(server, args, input);
     // The undo of a partial import precedes the error.
-    let error = match done.stderr.split_once("to undo the partial import") {
+    let error = match done.stderr.rsplit_once("to undo the partial import") {
         Some((_, rest)) => rest.split_once('\n').unwrap().1,
         None => &done.stderr,
     };
@@ -145,6 +145,48 @@ fn lines_lists_arrays_and_pretty_printed_objects_are_accepted() {
         server.ok(&["ls", "--values", "--limit", "2", "-o", "json"]),
         "2 of 3 keys",
     );
+}
+
+#[test]
+fn only_its_own_pages_complete_a_list() {
+    let server = Server::start();
+    server.put_each(&["a/1", "a/2", "a/3", "a/4", "a/5", "a/6", "b/1", "b/2", "b/3", "b/4"], "x");
+    let get = |query: &str| succeeds(program("curl").args(["-sSf", &format!("{}/v1/kv?{query}", server.url)])).text();
+    let after = |query: &str, page: &str| {
+        let page: serde_json::Value = serde_json::from_str(page).unwrap();
+        get(&format!("{query}&after={}", page["next"].as_str().unwrap()))
+    };
+    let (query, reversed) = ("prefix=a/&limit=2", "prefix=a/&limit=4&order=desc");
+    let (first, other, back) = (get(query), get("prefix=b/"), get(reversed));
+    server.ok(&["put", "a/7", "x"]);
+    let second = after(query, &first);
+    let third = after(query, &second);
+    imports(&server, &[], format!("{other}{first}{second}{third}{other}"), 14);
+    imports(&server, &[], back.clone() + &after(reversed, &back), 6);
+    let export = server.ok(&["export", "b/"]);
+    for rest in [
+        other.clone(),
+        format!("{other}{second}{third}"),
+        format!("{first}{third}"),
+        format!("{third}{second}"),
+        third.clone(),
+        "[]".to_owned(),
+        r#"{"end":true}"#.to_owned(),
+        r#"{"header":{}}"#.to_owned(),
+    ] {
+        rejects(&server, &[], format!("{first}{rest}"), "of 6 keys");
+    }
+    let cut_export = export.lines().next().unwrap();
+    for rest in [other.as_str(), "[]"] {
+        rejects(&server, &[], format!("{cut_export}{rest}"), "truncated export");
+    }
+
+    // Each page of etcd counts the remaining keys. The keys are a, b and c.
+    let page = |key: &str, rest: &str| format!(r#"{{"header":{{}},"kvs":[{{"key":"{key}","value":"eA=="}}],{rest}}}"#);
+    let first = page("YQ==", r#""more":true,"count":3"#);
+    let (second, last) = (page("Yg==", r#""more":true,"count":2"#), page("Yw==", r#""count":1"#));
+    imports(&server, &[], format!("{first}{second}{last}"), 3);
+    rejects(&server, &[], format!("{first}{last}"), "1 of 3 keys");
 }
 
 #[test]

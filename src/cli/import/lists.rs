@@ -13,8 +13,37 @@ pub(super) enum Item {
     Entry(Entry),
     /// The end line of an export, with the number of keys if it has one.
     End(Option<u64>),
-    /// The end of an array or list response. For an incomplete list, contains the number of keys read and the total.
-    ListEnd(Option<(u64, u64)>),
+    /// The end of an array or list response.
+    ListEnd,
+}
+
+/// The pages of one list so far.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Pages {
+    pub(super) read: u64,
+    /// The number of keys in the list, or 0 if its first page has none.
+    pub(super) count: u64,
+    revision: Option<u64>,
+    keys: Bounds,
+}
+
+/// The first and the last key.
+type Bounds = Option<(Vec<u8>, Vec<u8>)>;
+
+impl Pages {
+    /// Returns whether `page` is the next page. The pages of metcd repeat the revision and the total. Those of etcd count the remaining
+    /// keys, and have the current revision in their header.
+    fn is_continued_by(&self, page: &Pages) -> bool {
+        let count = match self.revision {
+            Some(_) => self.count,
+            None => self.count.saturating_sub(self.read),
+        };
+        let is_in_order = match (&self.keys, &page.keys) {
+            (Some((a, b)), Some((c, d))) => (a <= b && b < c && c <= d) || (a >= b && b > c && c >= d),
+            (None, _) | (_, None) => false,
+        };
+        page.revision == self.revision && page.count == count && self.read + page.read <= self.count && is_in_order
+    }
 }
 
 /// The container that is being read.
@@ -30,6 +59,7 @@ struct List {
     fields: Fields,
     dialect: Option<Dialect>,
     read: u64,
+    keys: Bounds,
 }
 
 /// The items of a JSON text.
@@ -40,9 +70,13 @@ pub(super) struct Lists<R> {
     dialect: Option<Dialect>,
     /// See [`Dialect::guess`].
     has_text: bool,
-    /// Keys in the preceding pages of a paginated list.
-    paged: u64,
+    /// The first list that lacks keys. Only its own pages complete it.
+    pub(super) incomplete: Option<Pages>,
+    /// Another list has followed `incomplete`.
+    is_interrupted: bool,
     /// A key had the metadata that `metcd export` writes.
+    pub(super) has_metadata: bool,
+    /// Such a key was outside of an array, so only an end line completes the input.
     pub(super) is_export: bool,
 }
 
@@ -53,7 +87,9 @@ impl<R: BufRead> Lists<R> {
             within: Within::Nothing,
             dialect,
             has_text: false,
-            paged: 0,
+            incomplete: None,
+            is_interrupted: false,
+            has_metadata: false,
             is_export: false,
         }
     }
@@ -79,11 +115,14 @@ impl<R: BufRead> Lists<R> {
             }
             Within::Array { is_first } => {
                 if !self.json.element(is_first)? {
-                    return Ok(Some((self.json.line(), Item::ListEnd(None))));
+                    return Ok(Some((self.json.line(), Item::ListEnd)));
                 }
                 self.json.peek()?;
                 let line = self.json.line();
+                // An array has its own end.
+                let is_export = self.is_export;
                 let item = self.object()?;
+                self.is_export = is_export;
                 if let Within::List(_) = self.within {
                     return Err(InputError::new(
                         line,
@@ -120,7 +159,12 @@ impl<R: BufRead> Lists<R> {
                     (_, true) => Some(Dialect::Metcd),
                     _ => None,
                 };
-                let list = List { fields, dialect, read: 0 };
+                let list = List {
+                    fields,
+                    dialect,
+                    read: 0,
+                    keys: None,
+                };
                 return self.next_in(list).map(|(_, item)| item);
             }
             fields.push((name, self.json.value()?));
@@ -138,10 +182,12 @@ impl<R: BufRead> Lists<R> {
         }
         // etcd omits an empty `kvs`.
         if field("header").is_some() {
-            return self.end_of_list(&fields, 0);
+            return self.end_of_list(&fields, 0, None);
         }
         let dialect = self.dialect.map_or_else(|| Dialect::guess(&fields, &mut self.has_text), Ok)?;
-        self.is_export |= dialect == Dialect::Metcd && field("create_revision").and(field("mod_revision")).is_some();
+        if dialect == Dialect::Metcd && field("create_revision").and(field("mod_revision")).is_some() {
+            (self.has_metadata, self.is_export) = (true, true);
+        }
         dialect.read(fields).map(Item::Entry)
     }
 
@@ -160,6 +206,8 @@ impl<R: BufRead> Lists<R> {
                 .and_then(|dialect| dialect.read(fields))
                 .map_err(|why| InputError::new(line, why))?;
             list.read += 1;
+            let (_, last) = list.keys.get_or_insert_with(|| (entry.key.clone(), Vec::new()));
+            last.clone_from(&entry.key);
             self.within = Within::List(list);
             return Ok((line, Item::Entry(entry)));
         }
@@ -168,32 +216,46 @@ impl<R: BufRead> Lists<R> {
             list.fields.push((name, value));
         }
         let line = self.json.line();
-        let end = self.end_of_list(&list.fields, list.read);
+        let end = self.end_of_list(&list.fields, list.read, list.keys);
         end.map(|end| (line, end)).map_err(|why| InputError::new(line, why))
     }
 
     /// Checks the metadata of a list response for missing keys.
-    fn end_of_list(&mut self, fields: &Fields, read: u64) -> Result<Item, String> {
-        let mut count = None;
+    fn end_of_list(&mut self, fields: &Fields, read: u64, keys: Bounds) -> Result<Item, String> {
+        let (mut count, mut revision) = (0, None);
         let mut has_more = false;
         for (name, value) in fields {
             match name.as_str() {
-                "count" => count = number(value),
+                "count" => count = number(value).unwrap_or_default(),
+                "revision" => revision = number(value),
                 "more" => has_more = *value == Value::Bool(true),
                 "folders" if value.as_array().is_some_and(|folders| !folders.is_empty()) => {
                     return Err("the list omits the keys in `folders`: request it without a delimiter".to_owned());
                 }
-                "header" | "revision" | "next" | "folders" => {}
+                "header" | "next" | "folders" => {}
                 _ => return Err(format!("unknown field `{name}` next to `kvs`")),
             }
         }
-        self.paged += read;
-        let is_part = has_more || count.is_some_and(|count| read < count && self.paged < count);
-        let part = is_part.then_some((self.paged, count.unwrap_or_default()));
-        if !is_part {
-            self.paged = 0;
-        }
-        Ok(Item::ListEnd(part))
+        let page = Pages {
+            read,
+            count,
+            revision,
+            keys,
+        };
+        let list = match &self.incomplete {
+            None => page,
+            Some(list) if !self.is_interrupted && list.is_continued_by(&page) => Pages {
+                read: list.read + read,
+                keys: list.keys.clone().zip(page.keys).map(|((first, _), (_, last))| (first, last)),
+                ..*list
+            },
+            Some(_) => {
+                self.is_interrupted = true;
+                return Ok(Item::ListEnd);
+            }
+        };
+        self.incomplete = (has_more || list.read < list.count).then_some(list);
+        Ok(Item::ListEnd)
     }
 }
 

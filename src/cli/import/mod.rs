@@ -42,7 +42,7 @@ use self::flat::{Flat, Syntax};
 use self::input::Input;
 use self::json::InputError;
 use self::leased::LiveLeases;
-use self::lists::{Item, JsonMap, Lists};
+use self::lists::{Item, JsonMap, Lists, Pages};
 use self::live::LiveArgs;
 use self::preview::{Counts, Preview};
 use self::repeats::{Overridden, Repeats};
@@ -85,8 +85,9 @@ JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequ
 {\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}. If the output of metcd export lacks its last line, {\"end\":true}, it counts as \
 truncated and the exit code is 1.
 
-Existing keys are overwritten. An entry without a ttl is skipped if it had a lease. It is also skipped, with exit code 1, if its key has \
-a lease in the cluster and you can read that key. Without read permission, the import warns, and detaches the key from its lease.
+Existing keys are overwritten. A ttl starts at the import. An entry without a ttl is skipped if it had a lease. It is also \
+skipped, with exit code 1, if its key has a lease in the cluster and you can read that key. Without read permission, the import warns, \
+and detaches the key from its lease.
 
 The formats env, properties, json-map and csv hold settings. If they repeat a key, only its last value is written, and a warning names \
 the key. YAML, TOML and other nested files are not converted to keys. Store such a file as one value: metcd put KEY - <FILE
@@ -254,9 +255,12 @@ impl<R: io::BufRead> Source<R> {
         }
     }
 
-    /// Returns whether an end line is required after `read` keys. Empty JSON input usually comes from a failed export.
-    fn needs_an_end(&self, read: u64) -> bool {
-        matches!(self, Self::Lists(lists) if lists.is_export || read == 0)
+    /// Returns the parser of JSON lists, the only format that shows whether it is complete.
+    fn lists(&self) -> Option<&Lists<R>> {
+        match self {
+            Self::Lists(lists) => Some(lists),
+            Self::Map(_) | Self::Flat(_) | Self::Table(_) => None,
+        }
     }
 }
 
@@ -315,32 +319,34 @@ enum End {
     Open,
     /// An end line, which must be the last item.
     Line,
-    /// The end of a complete list.
+    /// The end of a list.
     List,
-    /// The end of an incomplete list, with the number of keys read and the total.
-    Part(u64, u64),
 }
 
 impl End {
     /// Returns an error message if the input is incomplete.
-    fn missing(self, needs_an_end: bool, import: &Import<'_>) -> Option<String> {
+    fn missing<R>(self, lists: &Lists<R>, import: &Import<'_>) -> Option<String> {
         let so_far = match import.sink {
             Sink::Check(_) => String::new(),
             Sink::Preview(_) | Sink::Cluster { .. } => format!(" Its {}.", import.so_far()),
         };
+        if let Some(Pages { read, count, .. }) = &lists.incomplete {
+            let total = if count > read { count.to_string() } else { "its".to_owned() };
+            return Some(format!(
+                "has a list with {read} of {total} keys.{so_far} To get all keys, use metcd export, or \
+                 etcdctl get without --limit"
+            ));
+        }
         match self {
-            Self::Line | Self::List => None,
-            Self::Open if !needs_an_end => None,
+            Self::Line => None,
+            // Empty JSON input usually comes from a failed export.
             Self::Open if import.read == 0 => Some("contains no keys and no end line: check the program that wrote it".to_owned()),
             // The export may be truncated at a line boundary.
-            Self::Open => Some(format!(
+            Self::Open | Self::List if lists.is_export => Some(format!(
                 "has no end line and may be a truncated export.{so_far} If it is complete, append \
                  {{\"end\":true}}"
             )),
-            Self::Part(read, count) => Some(format!(
-                "is a list with {read} of {count} keys.{so_far} To get all keys, use metcd export, or \
-                 etcdctl get without --limit"
-            )),
+            Self::Open | Self::List => None,
         }
     }
 }
@@ -505,7 +511,7 @@ impl<'a> Import<'a> {
             warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
         }
         match (result, &self.sink) {
-            (Ok(()), _) => self.conclude(name, source.needs_an_end(self.read)).await,
+            (Ok(()), _) => self.conclude(name, source.lists()).await,
             (Err(CliError::ReaderGone), _) => Err(CliError::ReaderGone),
             (Err(error), Sink::Check(_)) => Err(error.reworded(format!("{error}; {NOTHING_IMPORTED}"))),
             (Err(error), _) => Err(error.reworded(format!("{error}; {} before", self.so_far()))),
@@ -513,7 +519,7 @@ impl<'a> Import<'a> {
     }
 
     /// Reports the warnings and the errors that depend on the whole input.
-    async fn conclude(&mut self, name: &str, needs_an_end: bool) -> Result<(), CliError> {
+    async fn conclude<R>(&mut self, name: &str, lists: Option<&Lists<R>>) -> Result<(), CliError> {
         if self.outside > 0 && self.outside == self.read {
             return Err(CliError::Failed(format!(
                 "no key of {name} starts with the prefix: check --prefix. {ONLY_SELECTS}"
@@ -521,10 +527,12 @@ impl<'a> Import<'a> {
         }
         let is_check = matches!(self.sink, Sink::Check(_));
         if !is_check {
-            self.warn_of_omissions(self.format == FileFormat::Json && !needs_an_end);
+            self.warn_of_omissions(self.format == FileFormat::Json && lists.is_some_and(|lists| !lists.has_metadata));
         }
         // Fail, so that a script does not mistake a partial restore for a complete one.
-        let truncated = self.end.missing(needs_an_end, self).map(|why| format!("{name} {why}"));
+        let truncated = lists
+            .and_then(|lists| self.end.missing(lists, self))
+            .map(|why| format!("{name} {why}"));
         let mut faults = Vec::from_iter(self.too_large().into_iter().chain(truncated));
         let shortage = match &mut self.sink {
             Sink::Check(check) => check.shortage().await,
@@ -625,15 +633,15 @@ impl<'a> Import<'a> {
     async fn take(&mut self, line: u64, item: Item) -> Result<(), CliError> {
         let wrong = |why: String| Err(CliError::Failed(format!("line {line}: {why}")));
         match item {
-            Item::ListEnd(_) if self.end == End::Line => Ok(()),
+            Item::ListEnd if self.end == End::Line => Ok(()),
             _ if self.end == End::Line => wrong("unexpected input after the end line".to_owned()),
             Item::End(Some(count)) if count != self.read => wrong(format!("expected {count} keys, found {}", self.read)),
             Item::End(_) => {
                 self.end = End::Line;
                 Ok(())
             }
-            Item::ListEnd(part) => {
-                self.end = part.map_or(End::List, |(read, count)| End::Part(read, count));
+            Item::ListEnd => {
+                self.end = End::List;
                 Ok(())
             }
             Item::Entry(entry) if entry.key.is_empty() => wrong("the key is empty".to_owned()),

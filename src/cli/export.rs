@@ -1,16 +1,20 @@
 //! `metcd export` and the progress bars.
 //!
 //! An export has the JSON lines format of `GET /v1/kv` with `Accept: application/x-ndjson`. The last line contains the number of keys, so
-//! that truncation can be detected.
+//! that truncation can be detected. A key that was written with a TTL also has the field `ttl`, with its remaining seconds.
 
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use futures_util::future::try_join_all;
 use indicatif::ProgressBar;
-use metcd_client::Range;
+use metcd_client::v1::lock_of_entry;
+use metcd_client::{Client, ClientError, KeyValue, Range};
 use metcd_setup::config::expand_home;
+use serde::Serialize;
 use serde_json::json;
 
 use super::changes::compare::{State, list_at};
@@ -20,6 +24,10 @@ use super::io::atomic_file::AtomicFile;
 use super::io::output::{json_text, progress_bar};
 use super::io::process::unless_interrupted;
 use super::{CliError, directory};
+
+/// Limits of the keys that wait while their leases are read concurrently.
+const WAITING_KEYS: usize = 16;
+const WAITING_BYTES: usize = 4 << 20;
 
 /// `metcd export`
 #[derive(Debug, Args)]
@@ -101,16 +109,62 @@ async fn write_all(
     let revision = args.revision.unwrap_or(page.revision);
     let bar = progress("export", Unit::Keys, page.count);
     let mut scan = session.client.scan(&range, &list_at(Some(revision))).await?;
-    let mut count = 0;
-    while let Some(kv) = scan.next().await? {
-        writeln!(out, "{}", json_text(&kv)?).map_err(&unwritable)?;
-        count += 1;
-        bar.inc(1);
+    let (mut count, mut shared, mut is_over) = (0, HashSet::new(), false);
+    while !is_over {
+        let (mut kvs, mut bytes) = (Vec::with_capacity(WAITING_KEYS), 0);
+        while kvs.len() < WAITING_KEYS && bytes < WAITING_BYTES {
+            let Some(kv) = scan.next().await? else {
+                is_over = true;
+                break;
+            };
+            bytes += kv.value.len();
+            kvs.push(kv);
+        }
+        let ttls = remaining_ttls(&session.client, &kvs, &mut shared).await?;
+        for kv in &kvs {
+            let ttl = kv.lease.and_then(|lease| ttls.get(&lease).copied());
+            writeln!(out, "{}", json_text(&Line { kv, ttl })?).map_err(&unwritable)?;
+        }
+        count += kvs.len() as u64;
+        bar.set_position(count);
     }
     writeln!(out, "{}", json!({"end": true, "count": count})).map_err(&unwritable)?;
     out.flush().map_err(&unwritable)?;
     bar.finish_and_clear();
     Ok(Exported { count, revision })
+}
+
+#[derive(Serialize)]
+struct Line<'a> {
+    #[serde(flatten)]
+    kv: &'a KeyValue,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<f64>,
+}
+
+/// Returns the remaining seconds of each lease that belongs to one of these keys. A lock, or a key of a shared lease, is valid only with
+/// its owner, so it gets no TTL. `shared` has the leases that need no further read.
+async fn remaining_ttls(client: &Client, kvs: &[KeyValue], shared: &mut HashSet<u64>) -> Result<BTreeMap<u64, f64>, ClientError> {
+    let lease_of_data = |kv: &KeyValue| kv.lease.filter(|lease| lock_of_entry(&kv.key, *lease, kv.version).is_none());
+    let ids: BTreeSet<u64> = kvs.iter().filter_map(lease_of_data).filter(|id| !shared.contains(id)).collect();
+    let read = async |id: u64| match client.lease(&id.to_string()).await {
+        // The lease has ended, or has keys that the user cannot read, or too many keys for a response.
+        Err(ClientError::Refused(problem)) if matches!(problem.status, 400 | 403 | 404 | 413 | 422) => Ok((id, None)),
+        // A serializable read has no remaining TTL, and a key must not expire early.
+        lease => lease.map(|lease| (id, lease.owned.then_some(lease.remaining.unwrap_or(lease.ttl)))),
+    };
+    let mut ttls = BTreeMap::new();
+    for (id, ttl) in try_join_all(ids.into_iter().map(read)).await? {
+        match ttl {
+            Some(ttl) if ttl > 0.0 => {
+                ttls.insert(id, ttl);
+            }
+            Some(_) | None => {
+                shared.insert(id);
+            }
+        }
+    }
+    Ok(ttls)
 }
 
 /// The unit of a progress bar.

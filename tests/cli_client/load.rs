@@ -168,7 +168,7 @@ fn export_and_import_round_trip() {
     one.metcd_with(&["put", "bytes", "-"], &every_byte);
     one.ok(&["put", "a", "old"]);
     let then = one.ok(&["export"]);
-    one.ok(&["put", "a", "new", "--ttl", "1m"]);
+    one.ok(&["put", "a", "new", "--ttl", "1h"]);
     assert_eq!(one.ok(&["export", "--revision", "3"]), then);
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("all.jsonl");
@@ -181,8 +181,8 @@ fn export_and_import_round_trip() {
         std::fs::remove_file(old).unwrap();
     }
     let import = two.metcd(&["import", file]);
-    assert_eq!((import.code, import.text().as_str()), (0, "imported 1 keys, 1 skipped\n"));
-    two.fails(3, &["get", "a"]);
+    assert_eq!((import.code, import.text().as_str()), (0, "imported 2 keys\n"));
+    assert!(two.json(&["get", "a"])["lease"].is_string());
     assert_eq!(two.metcd(&["get", "bytes"]).stdout, every_byte);
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "no partial file is left");
     assert_eq!(one.ok(&["export", "b"]).lines().count(), 2);

@@ -1,6 +1,6 @@
 //! Neither an import nor the restore of a key makes a copy of an expiring key permanent.
 
-use metcd_harness::assert_contains;
+use metcd_harness::{assert_contains, program};
 
 use super::{enable_auth, prepare, revision_of};
 use crate::import::imports;
@@ -11,7 +11,9 @@ const UNCHECKED: &str = "leases are not checked for keys without read permission
 #[test]
 fn an_import_skips_and_counts_keys_with_a_lease_unless_they_get_a_ttl() {
     let server = Server::start();
-    prepare(&server, &["put config 1", "put live 1 --ttl=1h", "put ended 1 --ttl=1h"]);
+    let lease = server.ok(&["lease", "grant", "1h"]);
+    let put = |key| format!("put {key} 1 --lease={}", lease.trim());
+    prepare(&server, &["put config 1", &put("live"), &put("ended")]);
     let (export, list) = (server.ok(&["export"]), server.ok(&["ls", "--values", "-ojson"]));
     prepare(&server, &["del ended"]);
     let live = server.json(&["get", "live"]);
@@ -34,6 +36,35 @@ fn an_import_skips_and_counts_keys_with_a_lease_unless_they_get_a_ttl() {
     }
     imports(&server, &[], export.replace(r#""lease""#, r#""ttl":"1h","lease""#), 3);
     assert!(server.json(&["get", "ended"])["lease"].is_string());
+}
+
+#[test]
+fn an_export_has_the_remaining_ttl_of_each_key_that_is_no_lock_and_shares_no_lease() {
+    let (source, target) = (Server::start(), Server::start());
+    let lease_of = |server: &Server, key| server.json(&["get", key])["lease"].as_str().unwrap().to_owned();
+    let post = |path: &str| succeeds(program("curl").args(["-sSf", "-XPOST", &format!("{}/v1/{path}", source.url)]));
+    let markers = String::from_iter((0..40).map(|n| format!(r#"{{"key":"cron/{n}","value":"x","ttl":"48h"}}"#)));
+    imports(&source, &[], markers, 40);
+    let shared = format!("put session 1 --lease={}", source.ok(&["lease", "grant", "1h"]).trim());
+    prepare(&source, &["put config 1", &shared]);
+    post(&format!("leases/{}/keepalive?remaining=1h", lease_of(&source, "cron/7")));
+    post("locks/job?ttl=1h");
+    post("elections/leader?ttl=1h");
+
+    let export = source.ok(&["export"]);
+    let done = target.metcd_with(&["import"], export.as_bytes());
+    assert_eq!((done.code, done.text().as_str()), (0, "imported 41 keys, 3 skipped\n"), "{export}");
+    for (key, seconds) in [("cron/7", 3600.0), ("cron/39", 48.0 * 3600.0)] {
+        let lease = target.json(&["lease", "show", &lease_of(&target, key)]);
+        let ttl = lease["ttl"].as_f64().unwrap();
+        assert!(lease["owned"] == true && (seconds - 600.0..=seconds).contains(&ttl), "{lease}");
+    }
+    assert_eq!(source.ok(&["export", "--serializable"]).matches("\"ttl\"").count(), 40);
+    // A key whose lease has ended since the revision must not return.
+    let revision = revision_of(&source);
+    prepare(&source, &["del cron/7"]);
+    let earlier = source.ok(&["export", "cron/7", "--revision", &revision]);
+    assert!(earlier.contains("\"lease\"") && !earlier.contains("\"ttl\""), "{earlier}");
 }
 
 #[test]

@@ -7,5 +7,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // The allocator would otherwise return memory only in units of a huge page, and request such pages for further arenas.
+    mimalloc::option_set_enabled(mimalloc::sys::mi_option_allow_thp, false);
     metcd::main(std::env::args_os())
 }

@@ -80,3 +80,20 @@ fn a_failover_does_not_stop_the_command() {
     servers[0].kill();
     assert!(holder.end().success());
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn command_has_the_huge_pages_of_the_caller() {
+    let server = Server::start();
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let Some(own) = status.lines().find(|line| *line == "THP_enabled:\t1") else {
+        return metcd_harness::not_tested("huge pages of a command. This process has none");
+    };
+    for hold in [&["lock", "l"][..], &["elect", "e", "me"]] {
+        let done = server.metcd(&[hold, &["--", "grep", "THP_enabled", "/proc/self/status"]].concat());
+        assert_eq!(done.text().trim_end(), own, "{}", done.stderr);
+    }
+    // The allocator of metcd itself requests none. They would multiply the memory of each command.
+    let mappings = server.ok(&["lock", "l", "--", "sh", "-c", "grep VmFlags /proc/$PPID/smaps"]);
+    assert!(!mappings.contains(" hg"), "{mappings}");
+}

@@ -203,7 +203,7 @@ fn other_misspelled_variables_warn_but_kubernetes_variables_do_not() {
 }
 
 #[test]
-fn misspelled_variable_for_data_or_access_is_an_error_unless_its_value_is_in_effect() {
+fn misspelled_variable_for_data_or_access_is_an_error_if_the_right_name_would_have_an_effect() {
     let here = enter_empty_directory();
     let absolute = format!("node.data_dir={}/volume", here.display());
     let members = ["node.id=1", "cluster.members=1=http://127.0.0.1:3380,2=http://b:1"];
@@ -228,9 +228,16 @@ fn misspelled_variable_for_data_or_access_is_an_error_unless_its_value_is_in_eff
         assert!(error.starts_with(name) && error.contains("rename it to METCD__"), "{error}");
         load("", &[(name, value)], sets).expect(name);
         load("", &[(name, "")], &[]).expect(name);
-        load("", &[(name, "http://other:1")], sets).expect_err(name);
+        // A flag overrides the right name too.
+        if name != "METCD_CERT" && name != "METCD_KEY_FILE" {
+            let warnings = load("", &[(name, "http://other:1")], sets).expect(name).warnings;
+            assert!(warnings.iter().any(|warning| warning.starts_with(name)), "{warnings:?}");
+        }
     }
     load("", &[("METCD_TLS_CLIENT_CERT", "c")], &peer_tls).expect_err("another section");
+    let file = "[node]\ndata_dir = '/x'";
+    load(file, &[("METCD_DATA_DIR", "/x/")], &[]).expect("the value of the file");
+    load(file, &[("METCD_DATA_DIR", "/y")], &[]).expect_err("the right name overrides the file");
 }
 
 /// Encodes text as UTF-16 with a byte-order mark, as some Windows editors do.

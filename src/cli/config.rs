@@ -51,7 +51,7 @@ fn check(file: PathBuf) -> Result<(), CliError> {
     // The file must be valid without the environment, which only decides whether a misspelled variable has the effective value.
     sources.env = std::env::vars_os().collect();
     let effective = config::load_for(&sources, &[]).unwrap_or_else(|_| loaded.clone());
-    let misspelled = config::misspelled_variables(&sources.env, &effective.config, config::DATA_AND_ACCESS);
+    let misspelled = config::misspelled_variables(&sources.env, &effective.config, config::DATA_AND_ACCESS, &[]);
     let mut problems: Vec<String> = files::problems(&loaded.config).iter().map(ToString::to_string).collect();
     problems.extend(misspelled.errors.iter().map(ToString::to_string));
     if !problems.is_empty() {

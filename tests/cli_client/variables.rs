@@ -2,7 +2,8 @@
 
 use metcd_harness::assert_contains;
 
-use crate::support::{Done, Server, metcd, run};
+use crate::launcher::url_flags;
+use crate::support::{Done, Server, free_port, metcd, nowhere, run};
 
 /// Runs a command in an empty directory, which has only an empty `c.toml`. Also returns the number of files that it has created.
 fn with(variables: &[(&str, &str)], line: &str) -> (Done, usize) {
@@ -47,6 +48,35 @@ fn misspelled_data_directory_stops_each_command_that_would_use_another_one() {
     }
     let (done, _) = with(&[variable], "etcd check --data-dir volume");
     assert!(!(done.text() + &done.stderr).contains("rename it"));
+}
+
+#[test]
+fn misspelled_variable_stops_no_command_on_which_the_right_name_has_no_effect() {
+    let (server, dir) = (Server::start(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("backup.snap").display().to_string();
+    server.ok(&["snapshot", "save", &file]);
+    let variables = [("METCD_DATA_DIR", "volume"), ("METCD_URL", "http://127.0.0.1:1")];
+    for line in [
+        format!("snapshot restore {file} --data-dir trial"),
+        format!("snapshot restore {file} --set node.data_dir=trial"),
+        format!("snapshot status {file}"),
+        format!("du --snapshot {file}"),
+        format!("ls --endpoints {}", server.url),
+        "config show --data-dir trial".to_owned(),
+    ] {
+        let (done, _) = with(&variables, &line);
+        assert_eq!(done.code, 0, "{line}: {}", done.stderr);
+    }
+    // These members accept their configuration, and fail at the address.
+    let used = server.url.trim_start_matches("http://");
+    let (peer, peer_url) = (format!("127.0.0.1:{}", free_port()), nowhere());
+    for line in [
+        format!("serve --data-dir trial --listen-client {used} --listen-peer {peer}"),
+        format!("etcd --data-dir trial {}", url_flags(&server.url, &peer_url).join(" ")),
+    ] {
+        let (done, _) = with(&variables, &line);
+        assert_contains(&done.stderr, &["METCD_DATA_DIR is ignored", "in use"]);
+    }
 }
 
 #[test]

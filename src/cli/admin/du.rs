@@ -70,21 +70,32 @@ pub(crate) struct DuArgs {
     limit: u64,
     /// Read a snapshot of metcd or etcd, or the data directory of a stopped etcd, instead of the cluster.
     #[arg(long, value_name = "FILE")]
-    snapshot: Option<PathBuf>,
+    pub(in crate::cli) snapshot: Option<PathBuf>,
 }
 
 pub(crate) async fn run(session: &Session, args: &DuArgs) -> Result<(), CliError> {
+    if let Some(file) = &args.snapshot {
+        return run_offline(args, file, session.format);
+    }
     let query = args.grouping.query(args.depth, args.limit)?;
-    let usage = match &args.snapshot {
-        Some(file) => of_file(file, query.clone())?,
-        None => of_cluster(session, &query).await?,
-    };
-    if args.snapshot.is_none() && usage.total.bytes() == 0 && Path::new(OsStr::from_bytes(&query.prefix)).is_file() {
+    let usage = of_cluster(session, &query).await?;
+    if usage.total.bytes() == 0 && Path::new(OsStr::from_bytes(&query.prefix)).is_file() {
         output::warn("warning: no key has this prefix. To read the file with this name, use --snapshot FILE");
     }
+    show(query, &usage, session.format)
+}
+
+/// `metcd du --snapshot FILE`, which needs no endpoint or credentials.
+pub(crate) fn run_offline(args: &DuArgs, file: &Path, format: Format) -> Result<(), CliError> {
+    let query = args.grouping.query(args.depth, args.limit)?;
+    let usage = of_file(file, query.clone())?;
+    show(query, &usage, format)
+}
+
+fn show(query: UsageQuery, usage: &Usage, format: Format) -> Result<(), CliError> {
     warn_of_unmatched_wildcard(&Range::Prefix(query.prefix), usage.total.bytes());
-    if session.format == Format::Json {
-        return output::json(&usage);
+    if format == Format::Json {
+        return output::json(usage);
     }
     let mut table = Table::new(&["SIZE", "SHARE", "LIVE", "HISTORY", "KEYS", "NAME"]);
     let mut row = |amount: &Amount, name: String| {

@@ -184,6 +184,11 @@ pub(crate) fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliE
     if let ClientCommand::Snapshot(SnapshotCommand::Status { file }) = command {
         return snapshot::status(file, args.format());
     }
+    if let ClientCommand::Du(du) = command
+        && let Some(file) = &du.snapshot
+    {
+        return du::run_offline(du, file, args.format());
+    }
     if let ClientCommand::Snapshot(SnapshotCommand::Restore(restore)) = command {
         return match restore.online.has_prefix() {
             true => online::snapshot::run(args, &restore.file, &restore.online),

@@ -98,7 +98,7 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
 /// Returns the configuration, and a note for each flag that has no effect. Changes nothing. The error has one line per problem.
 fn load(input: &Input, env: Vec<(OsString, OsString)>) -> Result<(Loaded, Vec<String>), String> {
     let translated = translate::translate(input, &env)?;
-    let mut loaded = config::load_as_etcd(&env, &translated.flags, translated.as_etcd).map_err(|error| {
+    let mut loaded = config::load_as_etcd(&env, &translated.flags, &translated.defaults, translated.as_etcd).map_err(|error| {
         let lines: Vec<String> = error.problems.iter().map(ToString::to_string).collect();
         lines.join("\n")
     })?;

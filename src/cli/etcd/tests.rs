@@ -440,7 +440,7 @@ fn own_entry_is_found_by_its_address() {
     let peer_url = |line: &str| {
         let input = input::from_flags(&line.split(' ').map(OsString::from).collect::<Vec<_>>()).unwrap();
         let translated = translate::settings(&input, &[], None, false, network).ok()?;
-        let loaded = config::load_as_etcd(&[], &translated.flags, translated.as_etcd).unwrap();
+        let loaded = config::load_as_etcd(&[], &translated.flags, &translated.defaults, translated.as_etcd).unwrap();
         Some(loaded.config.advertise.peer_url)
     };
     let (explicit, detected) = (

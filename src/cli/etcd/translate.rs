@@ -40,6 +40,8 @@ const MAX_REQUEST_BYTES: i64 = 8 << 20;
 #[derive(Debug)]
 pub(super) struct Translated {
     pub flags: Vec<Flag>,
+    /// The keys of the flags that are only defaults of etcd.
+    pub defaults: Vec<String>,
     pub as_etcd: AsEtcd,
     /// A note for each flag that has no effect.
     pub notes: Vec<String>,
@@ -124,6 +126,7 @@ pub(super) fn settings(
         env,
         network,
         flags: Vec::new(),
+        defaults: Vec::new(),
         as_etcd: AsEtcd::default(),
         notes: Vec::new(),
         warnings: Vec::new(),
@@ -150,6 +153,7 @@ pub(super) fn settings(
     }
     Ok(Translated {
         flags: translation.flags,
+        defaults: translation.defaults,
         as_etcd: translation.as_etcd,
         notes: translation.notes,
         warnings: translation.warnings,
@@ -161,6 +165,7 @@ pub(super) struct Translation<'a> {
     env: &'a [(OsString, OsString)],
     network: Network,
     flags: Vec<Flag>,
+    defaults: Vec<String>,
     pub as_etcd: AsEtcd,
     notes: Vec<String>,
     warnings: Vec<String>,
@@ -188,7 +193,11 @@ impl<'a> Translation<'a> {
 
     /// Sets a key. If the flag is absent, the value is a default of etcd, and a `METCD__` variable takes precedence.
     fn push(&mut self, flag: &str, key: &str, value: FlagValue) {
-        if self.input.get(flag).is_some() || !self.has_variable(key) {
+        let is_default = self.input.get(flag).is_none();
+        if is_default {
+            self.defaults.push(key.to_owned());
+        }
+        if !is_default || !self.has_variable(key) {
             let (path, origin) = (key.to_owned(), self.origin(flag));
             self.flags.push(Flag { path, value, origin });
         }

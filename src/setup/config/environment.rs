@@ -76,9 +76,9 @@ pub struct Misspelled {
     pub warnings: Vec<String>,
 }
 
-/// Finds the misspelled variables. A variable is an error if its key starts with one of `strict`, and has another value in `config`.
-/// With an equal value, a wrapper has passed the variable in a flag.
-pub fn misspelled_variables(variables: &[(OsString, OsString)], config: &Config, strict: &[&str]) -> Misspelled {
+/// Finds the misspelled variables. A variable is an error if its right name would have an effect: its key starts with one of `strict`, is
+/// not among the keys `of_flags`, which override variables, and has another value in `config`.
+pub fn misspelled_variables(variables: &[(OsString, OsString)], config: &Config, strict: &[&str], of_flags: &[&str]) -> Misspelled {
     let mut variables: Vec<(&str, &OsString)> = variables.iter().filter_map(|(name, value)| Some((name.to_str()?, value))).collect();
     variables.sort();
     let mut found = Misspelled::default();
@@ -94,7 +94,7 @@ pub fn misspelled_variables(variables: &[(OsString, OsString)], config: &Config,
         }
         let Some((path, is_certain)) = intended_key(&word) else { continue };
         let right = format!("{SETTING}{}", path.replace('.', "__").to_uppercase());
-        let is_strict = is_certain && strict.iter().any(|start| path.starts_with(start));
+        let is_strict = is_certain && strict.iter().any(|start| path.starts_with(start)) && !of_flags.contains(&path);
         if is_strict && !is_applied(&word, path, &value.to_string_lossy(), config) {
             let message = format!("this variable is not read, and {path} has another value: rename it to {right}, or unset it");
             found.errors.push(Problem::new(name, message));
@@ -194,7 +194,7 @@ mod tests {
 
     fn warnings(variables: &[(&str, &str)]) -> Vec<String> {
         let variables: Vec<_> = variables.iter().map(|(name, value)| (name.into(), value.into())).collect();
-        misspelled_variables(&variables, &Config::default(), &[]).warnings
+        misspelled_variables(&variables, &Config::default(), &[], &[]).warnings
     }
 
     #[test]
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn typo_without_a_section_is_an_error_unless_it_is_a_single_word() {
         let count = |name: &str| {
-            let found = misspelled_variables(&[(name.into(), "/srv".into())], &Config::default(), DATA_AND_ACCESS);
+            let found = misspelled_variables(&[(name.into(), "/srv".into())], &Config::default(), DATA_AND_ACCESS, &[]);
             (found.errors.len(), found.warnings.len())
         };
         for name in ["METCD_DATA_DRI", "METCD_DATADIR", "METCD_DATA_PATH", "METCD_ROOT_TOKEN_FLIE"] {

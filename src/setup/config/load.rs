@@ -50,11 +50,12 @@ pub fn load_for(sources: &Sources, strict: &[&str]) -> Result<Loaded, ConfigErro
     let (layers, warning) = read_layers(sources)?;
     let mut loaded = merge(layers)?;
     loaded.warnings.extend(warning);
-    check_variables(loaded, &sources.env, strict)
+    let of_flags = Vec::from_iter(sources.flags.iter().map(|flag| flag.path.as_str()));
+    check_variables(loaded, &sources.env, strict, &of_flags)
 }
 
-fn check_variables(mut loaded: Loaded, env: &[(OsString, OsString)], strict: &[&str]) -> Result<Loaded, ConfigError> {
-    let misspelled = environment::misspelled_variables(env, &loaded.config, strict);
+fn check_variables(mut loaded: Loaded, env: &[(OsString, OsString)], strict: &[&str], of_flags: &[&str]) -> Result<Loaded, ConfigError> {
+    let misspelled = environment::misspelled_variables(env, &loaded.config, strict, of_flags);
     if !misspelled.errors.is_empty() {
         return Err(ConfigError {
             problems: misspelled.errors,
@@ -91,13 +92,15 @@ fn locate_generated(layers: &mut [Layer]) -> Option<String> {
     ))
 }
 
-/// Like [`load`], for the translated flags of etcd.
+/// Like [`load`], for the translated flags of etcd. Those with a key of `defaults` are defaults of etcd, which a variable would replace.
 ///
 /// # Errors
 /// See [`load`].
-pub fn load_as_etcd(env: &[(OsString, OsString)], flags: &[Flag], as_etcd: AsEtcd) -> Result<Loaded, ConfigError> {
+pub fn load_as_etcd(env: &[(OsString, OsString)], flags: &[Flag], defaults: &[String], as_etcd: AsEtcd) -> Result<Loaded, ConfigError> {
     let loaded = merge_as([Layer::from_env(env)?, Layer::from_flags(flags, wider_kind)?], Some(as_etcd))?;
-    check_variables(loaded, env, environment::DATA_AND_ACCESS)
+    let given = flags.iter().filter(|flag| !defaults.contains(&flag.path));
+    let of_flags = Vec::from_iter(given.map(|flag| flag.path.as_str()));
+    check_variables(loaded, env, environment::DATA_AND_ACCESS, &of_flags)
 }
 
 /// Returns the invalid values among the translated flags of etcd. Unlike [`load_as_etcd`], it accepts an incomplete list.

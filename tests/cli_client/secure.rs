@@ -280,3 +280,21 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     std::fs::write(&file, whole).unwrap();
     assert_eq!(ok(secure(&["get", "hello"])), "world");
 }
+
+#[test]
+fn status_notes_a_root_token_file_while_authentication_is_disabled() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, token) = (dir.path().join("token"), format!("mct_1_{}", "0123456789abcdef".repeat(4)));
+    std::fs::write(&file, &token).unwrap();
+    let (data_dir, setting) = (dir.path().join("data"), format!("--set=auth.root_token_file={}", file.display()));
+    let server = Server::spawn(&["--data-dir", data_dir.to_str().unwrap(), &setting]);
+    let as_root = |line: &str| run(server.command().args(line.split(' ')).env("METCD_TOKEN", &token), b"");
+    until("the member is ready", || as_root("health").code == 0);
+    let note = "authentication is disabled despite auth.root_token_file";
+    for (line, has_note) in [("auth status", false), ("auth disable", true), ("auth enable", false)] {
+        assert_eq!(as_root(line).code, 0, "{line}");
+        let status = as_root("status");
+        assert_eq!((status.code, status.text().contains(note)), (0, has_note), "{}", status.text());
+    }
+    assert!(!Server::start().ok(&["status"]).contains(note));
+}

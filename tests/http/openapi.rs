@@ -461,6 +461,7 @@ fn response_bodies_match_the_document() {
         "Member.witness",
         "Problem.reason",
         "Problem.waited_for",
+        "Status.root_token_unused",
         "Status.shortage",
         "Status.store_warning_details",
         "WatchMessage.code",

@@ -518,8 +518,18 @@ fn note_of_warning(status: &Status) -> &'static str {
     }
 }
 
-/// Returns the problem that a member reports, if any.
+/// Returns the problems that a member reports. No other problem hides that the cluster is open.
 fn note(status: &Status) -> String {
+    let problem = Some(problem(status)).filter(|problem| !problem.is_empty());
+    let open = status.root_token_unused.then(|| {
+        let metcd = advice::metcd();
+        format!("authentication is disabled despite auth.root_token_file: run `{metcd} auth enable`")
+    });
+    Vec::from_iter(problem.into_iter().chain(open)).join("; ")
+}
+
+/// Returns the most urgent problem, if any.
+fn problem(status: &Status) -> String {
     let limits: Vec<&str> = status.exhausted_limits.iter().map(|limit| limit.limit.as_str()).collect();
     match (&status.quarantined, &status.not_ready_reason) {
         (Some(reason), _) => format!("quarantined: {reason}"),

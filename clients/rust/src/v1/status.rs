@@ -70,6 +70,10 @@ pub struct Status {
     pub free_disk_bytes: Option<u64>,
     #[doc(hidden)]
     pub exhausted_limits: Vec<ExhaustedLimit>,
+    /// `auth.root_token_file` is set, but authentication is disabled.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub root_token_unused: bool,
     #[doc(hidden)]
     pub wal: Wal,
     #[doc(hidden)]

@@ -118,6 +118,9 @@ pub(crate) async fn status(State(app): State<Arc<App>>, caller: Requester, Query
         syncs: node.wal_syncs,
     };
     body.ready = node.ready;
+    // A member that is not ready can be about to enable authentication.
+    let has_root_token = app.config.auth.root_token_file.is_some() && !app.config.node.witness;
+    body.root_token_unused = has_root_token && node.ready && !api.is_auth_enabled();
     body.not_ready_reason = node.not_ready_reason;
     body.quarantined = node.quarantined;
     body.cluster_conflict = node.cluster_conflict;

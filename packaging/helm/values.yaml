@@ -79,8 +79,8 @@ detectOpenShift: true
 
 # Restricts the peer port to the members.
 networkPolicy: true
-# The policy also restricts the ports for clients and metrics to the pods of this namespace. Set it if authentication is disabled.
-ownNamespaceOnly: false
+# The policy also restricts the ports for clients and metrics to the pods of this namespace. With null, it does so if auth.enabled is false.
+ownNamespaceOnly: null
 
 # One certificate for clients and peers. An upgrade cannot enable or disable TLS.
 tls:

@@ -269,6 +269,19 @@ def subcharts(release: Release) -> None:
     assert len({json.dumps(item["spec"]["selector"]) for (kind, _), item in objects.items() if kind == "statefulsets"}) == 2
 
 
+def open_cluster_admits_only_its_namespace(release: Release) -> None:
+    release.api.objects, release.api.release = {}, {}
+    for values, is_restricted in [
+        ("auth.enabled=true", False),
+        ("auth.enabled=true,ownNamespaceOnly=true", True),
+        ("auth.enabled=false", True),
+        ("auth.enabled=false,ownNamespaceOnly=false", False),
+    ]:
+        policy = next(item for item in release.render(values).values() if item["kind"] == "NetworkPolicy")
+        clients = policy["spec"]["ingress"][0]
+        assert {"port": 3379} in clients["ports"] and clients.get("from") == ([{"podSelector": {}}] if is_restricted else None), values
+
+
 def reused_values(release: Release, released: Path) -> None:
     """`helm upgrade --reuse-values` replaces the defaults of the chart with those of the previous release."""
     chart = Path(shutil.copytree(CHART, release.work / "reused"))
@@ -290,6 +303,7 @@ def main() -> None:
         helm_test_retries_until_its_deadline(release)
         root_token_is_checked_until_the_member_responds(release)
         certificate_has_each_form_of_each_name(release)
+        open_cluster_admits_only_its_namespace(release)
         upgrades(release, CHART)
         for released in map(Path, sys.argv[1:]):
             upgrades(release, released)

@@ -37,7 +37,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 3379}, {port: 3381}]
-      {{- if .Values.ownNamespaceOnly }}
+      {{- if or .Values.ownNamespaceOnly (not (or .Values.auth.enabled (kindIs "bool" .Values.ownNamespaceOnly))) }}
       from:
         - podSelector: {}
       {{- end }}

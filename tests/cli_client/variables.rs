@@ -80,6 +80,15 @@ fn misspelled_variable_stops_no_command_on_which_the_right_name_has_no_effect() 
 }
 
 #[test]
+fn name_of_a_member_does_not_excuse_a_misspelled_variable() {
+    // A member that accepted the variable would fail at this address instead of running.
+    let used = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let flags = url_flags(&format!("http://{}", used.local_addr().unwrap()), &nowhere()).join(" ");
+    let (done, _) = with(&[("METCD_AUTH_MIN_PASSWORD", "12")], &format!("etcd --name default {flags}"));
+    assert_contains(&done.stderr, &["auth.min_password has another value"]);
+}
+
+#[test]
 fn backup_commands_reject_only_a_misspelled_url_that_they_need() {
     let variables = [("METCD_BACKUP_URL", "other"), ("METCD_DATA_DIR", "volume")];
     for command in ["backup list", "backup verify --offline", "backup restore --file f"] {

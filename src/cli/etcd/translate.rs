@@ -656,12 +656,14 @@ impl<'a> Translation<'a> {
         }
         for (key, value) in config::LIFTED_LIMITS {
             if !self.has_variable(key) {
+                self.defaults.push(key.to_owned());
                 self.set("name", key, value);
             }
         }
         // etcd accepts passwords of any length, and verifies only bcrypt hashes after a restore.
         for (key, value) in [("auth.min_password", "1"), ("auth.store_bcrypt", "true"), ("etcd.drop_in", "true")] {
             if !self.has_variable(key) {
+                self.defaults.push(key.to_owned());
                 self.set("name", key, value);
             }
         }

@@ -28,6 +28,8 @@ use super::{CliError, directory};
 /// Limits of the keys that wait while their leases are read concurrently.
 const WAITING_KEYS: usize = 16;
 const WAITING_BYTES: usize = 4 << 20;
+/// Reads of a key whose lease is replaced again before it can be read.
+const TRIES: usize = 5;
 
 /// `metcd export`
 #[derive(Debug, Args)]
@@ -109,6 +111,8 @@ async fn write_all(
     let revision = args.revision.unwrap_or(page.revision);
     let bar = progress("export", Unit::Keys, page.count);
     let mut scan = session.client.scan(&range, &list_at(Some(revision))).await?;
+    // Only the leader knows the remaining TTL.
+    let client = &session.linearizable().client;
     let (mut count, mut shared, mut is_over) = (0, HashSet::new(), false);
     while !is_over {
         let (mut kvs, mut bytes) = (Vec::with_capacity(WAITING_KEYS), 0);
@@ -120,9 +124,8 @@ async fn write_all(
             bytes += kv.value.len();
             kvs.push(kv);
         }
-        let ttls = remaining_ttls(&session.client, &kvs, &mut shared).await?;
-        for kv in &kvs {
-            let ttl = kv.lease.and_then(|lease| ttls.get(&lease).copied());
+        let ttls = remaining_ttls(client, &kvs, &mut shared, args.revision.is_none()).await?;
+        for (kv, ttl) in kvs.iter().zip(ttls) {
             writeln!(out, "{}", json_text(&Line { kv, ttl })?).map_err(&unwritable)?;
         }
         count += kvs.len() as u64;
@@ -142,29 +145,71 @@ struct Line<'a> {
     ttl: Option<f64>,
 }
 
-/// Returns the remaining seconds of each lease that belongs to one of these keys. A lock, or a key of a shared lease, is valid only with
-/// its owner, so it gets no TTL. `shared` has the leases that need no further read.
-async fn remaining_ttls(client: &Client, kvs: &[KeyValue], shared: &mut HashSet<u64>) -> Result<BTreeMap<u64, f64>, ClientError> {
-    let lease_of_data = |kv: &KeyValue| kv.lease.filter(|lease| lock_of_entry(&kv.key, *lease, kv.version).is_none());
+/// The state of the lease of a key.
+#[derive(Clone, Copy)]
+enum Expiry {
+    /// The lease belongs to the key, and has these remaining seconds.
+    In(f64),
+    Shared,
+    Ended,
+}
+
+/// Returns the remaining seconds of each key that has its own lease. A lock, or a key of a shared lease, is valid only with its owner, so
+/// it gets no TTL. `shared` has the leases that need no further read. `is_latest` is false for an export of an earlier revision.
+async fn remaining_ttls(
+    client: &Client,
+    kvs: &[KeyValue],
+    shared: &mut HashSet<u64>,
+    is_latest: bool,
+) -> Result<Vec<Option<f64>>, ClientError> {
     let ids: BTreeSet<u64> = kvs.iter().filter_map(lease_of_data).filter(|id| !shared.contains(id)).collect();
-    let read = async |id: u64| match client.lease(&id.to_string()).await {
-        // The lease has ended, or has keys that the user cannot read, or too many keys for a response.
-        Err(ClientError::Refused(problem)) if matches!(problem.status, 400 | 403 | 404 | 413 | 422) => Ok((id, None)),
-        // A serializable read has no remaining TTL, and a key must not expire early.
-        lease => lease.map(|lease| (id, lease.owned.then_some(lease.remaining.unwrap_or(lease.ttl)))),
+    let expiries = try_join_all(ids.iter().map(|id| expiry(client, *id))).await?;
+    let leases: BTreeMap<u64, Expiry> = ids.into_iter().zip(expiries).collect();
+    shared.extend(
+        leases
+            .iter()
+            .filter(|(_, expiry)| matches!(expiry, Expiry::Shared))
+            .map(|(id, _)| *id),
+    );
+    let ttl = async |kv: &KeyValue| match lease_of_data(kv).and_then(|id| leases.get(&id).copied()) {
+        Some(Expiry::In(ttl)) => Ok(Some(ttl)),
+        Some(Expiry::Ended) if is_latest => current_ttl(client, &kv.key).await,
+        Some(Expiry::Ended | Expiry::Shared) | None => Ok(None),
     };
-    let mut ttls = BTreeMap::new();
-    for (id, ttl) in try_join_all(ids.into_iter().map(read)).await? {
-        match ttl {
-            Some(ttl) if ttl > 0.0 => {
-                ttls.insert(id, ttl);
-            }
-            Some(_) | None => {
-                shared.insert(id);
-            }
+    try_join_all(kvs.iter().map(ttl)).await
+}
+
+/// Each put with a TTL replaces the lease, so a key can outlive the lease that it had at the start of the export.
+async fn current_ttl(client: &Client, key: &[u8]) -> Result<Option<f64>, ClientError> {
+    for _ in 0..TRIES {
+        let Some(id) = client.get(key).await?.as_ref().and_then(lease_of_data) else {
+            break;
+        };
+        match expiry(client, id).await? {
+            Expiry::In(ttl) => return Ok(Some(ttl)),
+            Expiry::Shared => break,
+            Expiry::Ended => {}
         }
     }
-    Ok(ttls)
+    Ok(None)
+}
+
+fn lease_of_data(kv: &KeyValue) -> Option<u64> {
+    kv.lease.filter(|lease| lock_of_entry(&kv.key, *lease, kv.version).is_none())
+}
+
+async fn expiry(client: &Client, id: u64) -> Result<Expiry, ClientError> {
+    let lease = match client.lease(&id.to_string()).await {
+        Err(ClientError::Refused(problem)) if problem.status == 404 => return Ok(Expiry::Ended),
+        // The lease has keys that the user cannot read, or too many keys for a response.
+        Err(ClientError::Refused(problem)) if matches!(problem.status, 400 | 403 | 413 | 422) => return Ok(Expiry::Shared),
+        lease => lease?,
+    };
+    Ok(match (lease.owned, lease.remaining.unwrap_or(lease.ttl)) {
+        (false, _) => Expiry::Shared,
+        (true, ttl) if ttl > 0.0 => Expiry::In(ttl),
+        (true, _) => Expiry::Ended,
+    })
 }
 
 /// The unit of a progress bar.

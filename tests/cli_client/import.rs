@@ -163,6 +163,13 @@ fn only_its_own_pages_complete_a_list() {
     let third = after(query, &second);
     imports(&server, &[], format!("{other}{first}{second}{third}{other}"), 14);
     imports(&server, &[], back.clone() + &after(reversed, &back), 6);
+    let revision = &serde_json::from_str::<serde_json::Value>(&first).unwrap()["revision"];
+    imports(
+        &server,
+        &[],
+        first.clone() + &get(&format!("start=a/2&end=a0&revision={revision}")),
+        7,
+    );
     let export = server.ok(&["export", "b/"]);
     for rest in [
         other.clone(),
@@ -187,6 +194,19 @@ fn only_its_own_pages_complete_a_list() {
     let (second, last) = (page("Yg==", r#""more":true,"count":2"#), page("Yw==", r#""count":1"#));
     imports(&server, &[], format!("{first}{second}{last}"), 3);
     rejects(&server, &[], format!("{first}{last}"), "1 of 3 keys");
+    // With --from-key, a page repeats the last key.
+    let rest = r#"{"header":{},"kvs":[{"key":"Yg==","value":"eA=="},{"key":"Yw==","value":"eA=="}],"count":2}"#;
+    imports(&server, &[], format!("{first}{second}{rest}"), 4);
+    rejects(&server, &[], format!("{first}{second}{second}"), "2 of 3 keys");
+}
+
+#[test]
+fn higher_limit_is_advised_only_for_a_value_that_it_admits() {
+    let server = Server::start_with(&["--set=limits.max_value_bytes=1KiB"]);
+    for (bytes, remedy) in [(2000, "raise limits.max_value_bytes"), ((32 << 20) + 1, "shorten them")] {
+        let input = format!(r#"{{"key":"a","value":"{}"}}"#, "v".repeat(bytes));
+        import(&server, &[], input).reports(1, &[&format!("{remedy} and repeat the import")]);
+    }
 }
 
 #[test]

@@ -17,7 +17,7 @@ pub(super) struct Entry {
     /// `None` if etcd omitted the value because it is empty or was not requested.
     pub(super) value: Option<Vec<u8>>,
     pub(super) ttl: Option<Duration>,
-    /// The key was attached to a lease in the source, and has no `ttl` in its place.
+    /// The key was attached to a lease in the source.
     pub(super) had_lease: bool,
     /// The key was locked by a Consul session, which it outlives.
     pub(super) had_session: bool,
@@ -150,7 +150,6 @@ fn metcd(fields: Fields) -> Result<Entry, String> {
     if entry.value.is_none() {
         return Err("there is no value".to_owned());
     }
-    entry.had_lease &= entry.ttl.is_none();
     Ok(entry)
 }
 
@@ -330,7 +329,7 @@ mod tests {
         ] {
             let (_, entry) = read(json!({"key": "a", "value": "b", "ttl": ttl, "lease": "7"}));
             let entry = entry.unwrap();
-            assert_eq!((entry.ttl, entry.had_lease), (Some(Duration::from_millis(ms)), false), "{ttl}");
+            assert_eq!(entry.ttl, Some(Duration::from_millis(ms)), "{ttl}");
         }
         for ttl in [
             json!(0),

@@ -5,6 +5,7 @@
 
 use std::collections::HashSet;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use metcd_client::{Client, ClientError, KeyValue, Range};
 use xxhash_rust::xxh3::xxh3_64;
@@ -24,6 +25,8 @@ const UNREADABLE: &str = "warning: leases are not checked for keys without read 
 pub(super) struct LiveLeases {
     /// The hashes of the keys that the input itself has given a TTL. A later entry can remove it.
     own: HashSet<u64>,
+    /// The keys of the next batch whose entry has a TTL and a lease, as in an export. Such a copy must not replace a live key.
+    pub(super) copies: HashSet<Bytes>,
     /// The ranges to check, once a read was denied.
     readable: Option<Vec<Range>>,
 }
@@ -31,19 +34,25 @@ pub(super) struct LiveLeases {
 impl LiveLeases {
     /// Returns the keys of the batch that have a lease, and would lose it.
     pub(super) async fn find(&mut self, session: &Session, batch: &Batch<u64>) -> Result<Vec<Vec<u8>>, ClientError> {
+        let copies = std::mem::take(&mut self.copies);
+        let is_expiring = |change: &Change| matches!(change, Change::Expiring { .. });
         let mut keys = Vec::new();
         for write in batch.writes() {
-            let hash = xxh3_64(&write.key);
-            if matches!(write.change, Change::Expiring { .. }) {
-                self.own.insert(hash);
-            } else if !self.own.contains(&hash) && write.check_key().is_ok() && self.is_readable(&write.key) {
+            let can_replace = (is_expiring(&write.change) && !copies.contains(&write.key)) || self.own.contains(&xxh3_64(&write.key));
+            if !can_replace && write.check_key().is_ok() && self.is_readable(&write.key) {
                 keys.push(&write.key[..]);
             }
         }
-        if keys.is_empty() || !can_have_a_lease(session, &keys).await? {
-            return Ok(Vec::new());
+        let leased = match !keys.is_empty() && can_have_a_lease(session, &keys).await? {
+            true => self.read(session, keys).await?,
+            false => Vec::new(),
+        };
+        for write in batch.writes() {
+            if is_expiring(&write.change) && !leased.iter().any(|key| write.key == *key) {
+                self.own.insert(xxh3_64(&write.key));
+            }
         }
-        self.read(session, keys).await
+        Ok(leased)
     }
 
     fn is_readable(&self, key: &[u8]) -> bool {

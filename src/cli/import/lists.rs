@@ -31,18 +31,21 @@ pub(super) struct Pages {
 type Bounds = Option<(Vec<u8>, Vec<u8>)>;
 
 impl Pages {
-    /// Returns whether `page` is the next page. The pages of metcd repeat the revision and the total. Those of etcd count the remaining
-    /// keys, and have the current revision in their header.
-    fn is_continued_by(&self, page: &Pages) -> bool {
-        let count = match self.revision {
-            Some(_) => self.count,
-            None => self.count.saturating_sub(self.read),
+    /// Returns the number of new keys if `page` is the next page. A page that starts at the last key repeats that key.
+    ///
+    /// The pages of a cursor of metcd repeat the revision and the total. Other pages count the remaining keys, and those of etcd have the
+    /// current revision in their header. In metcd, only the repeated key distinguishes such a page from the list of another prefix.
+    fn new_keys_in(&self, page: &Pages) -> Option<u64> {
+        let ((a, b), (c, d)) = self.keys.as_ref().zip(page.keys.as_ref())?;
+        let is_in_order = (a <= b && b <= c && c <= d) || (a >= b && b >= c && c >= d);
+        let (repeated, remaining) = (u64::from(b == c), self.count.saturating_sub(self.read));
+        let is_remainder = page.count.checked_sub(repeated) == Some(remaining);
+        let has_count = match self.revision {
+            Some(_) => page.count == self.count || (is_remainder && b == c),
+            None => is_remainder,
         };
-        let is_in_order = match (&self.keys, &page.keys) {
-            (Some((a, b)), Some((c, d))) => (a <= b && b < c && c <= d) || (a >= b && b > c && c >= d),
-            (None, _) | (_, None) => false,
-        };
-        page.revision == self.revision && page.count == count && self.read + page.read <= self.count && is_in_order
+        let new = page.read - repeated;
+        (page.revision == self.revision && has_count && new <= remaining && is_in_order).then_some(new)
     }
 }
 
@@ -242,10 +245,10 @@ impl<R: BufRead> Lists<R> {
             revision,
             keys,
         };
-        let list = match &self.incomplete {
+        let list = match self.incomplete.as_ref().map(|list| (list, list.new_keys_in(&page))) {
             None => page,
-            Some(list) if !self.is_interrupted && list.is_continued_by(&page) => Pages {
-                read: list.read + read,
+            Some((list, Some(new))) if !self.is_interrupted => Pages {
+                read: list.read + new,
                 keys: list.keys.clone().zip(page.keys).map(|((first, _), (_, last))| (first, last)),
                 ..*list
             },

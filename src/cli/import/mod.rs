@@ -34,6 +34,8 @@ use clap::{Args, ValueEnum};
 use encoding_rs::{Encoding, UTF_8};
 use metcd_client::text::units::format_duration;
 use metcd_client::text::{Fault, InvalidText, TextReader};
+use metcd_server::api::MAX_KEY_BYTES;
+use metcd_setup::config::MAX_VALUE_BYTES;
 use serde_json::{Map, Value, json};
 
 use self::check::Check;
@@ -357,6 +359,8 @@ struct Lost {
     leases: u64,
     /// Keys that have a lease in the cluster.
     live_leases: u64,
+    /// Like `live_leases`, for entries that had a lease too. No permanent value is lost.
+    kept_leases: u64,
     sessions: u64,
     flags: u64,
     namespaces: u64,
@@ -378,6 +382,7 @@ impl Lost {
         let parts = [
             ("leases", self.leases),
             ("live_leases", self.live_leases),
+            ("kept_leases", self.kept_leases),
             ("sessions", self.sessions),
             ("flags", self.flags),
             ("namespaces", self.namespaces),
@@ -394,6 +399,10 @@ impl Lost {
                     "not imported: {count} keys had a lease, and would never expire without it. To keep such a key, add a field such as \
                      \"ttl\":\"1h\" to its line in an export of metcd, or write it with `metcd put`"
                 ),
+                "kept_leases" => format!(
+                    "not imported: {count} keys with a TTL are attached to a live lease. To replace such a key, remove the field `lease` \
+                     from its entry"
+                ),
                 _ => format!("{what} are not imported, affected keys: {count}"),
             })
             .collect();
@@ -402,7 +411,7 @@ impl Lost {
 
     /// Returns the end of the summary line.
     fn skipped(&self) -> String {
-        match self.leases + self.live_leases {
+        match self.leases + self.live_leases + self.kept_leases {
             0 => String::new(),
             count => format!(", {count} skipped"),
         }
@@ -446,6 +455,8 @@ struct Import<'a> {
     batch: Batch<u64>,
     /// Number of keys that the server has rejected for their size.
     oversized: u64,
+    /// A higher limit admits one of them.
+    can_fit: bool,
     read: u64,
     imported: u64,
     /// Number of keys that `--skip-unchanged` has skipped.
@@ -473,6 +484,7 @@ impl<'a> Import<'a> {
             outside: 0,
             batch: Batch::default(),
             oversized: 0,
+            can_fit: false,
             read: 0,
             imported: 0,
             unchanged: 0,
@@ -670,7 +682,7 @@ impl<'a> Import<'a> {
         }
         let has_value = entry.value.is_some();
         // The owner of a lock or a registration can have exited, and nothing would delete the copy.
-        if entry.had_lease {
+        if entry.had_lease && entry.ttl.is_none() {
             self.lost.leases += 1;
             self.needs_values &= !has_value;
             return match self.sink {
@@ -689,9 +701,11 @@ impl<'a> Import<'a> {
             expected_revision: None,
             origin: number,
         };
+        let copy = (entry.had_lease && !matches!(self.sink, Sink::Check(_))).then(|| write.key.clone());
         if let Some(full) = self.batch.push(write) {
             self.write(full).await?;
         }
+        self.live_leases.copies.extend(copy);
         self.without_value += u64::from(!has_value);
         self.needs_values &= !has_value;
         Ok(())
@@ -718,6 +732,7 @@ impl<'a> Import<'a> {
                 return;
             };
             self.oversized += 1;
+            self.can_fit |= can_fit(&write.key, &write.change);
             if self.oversized <= NAMED {
                 warn(&format!("not imported: {}: {why}", described(write)));
             }
@@ -748,11 +763,16 @@ impl<'a> Import<'a> {
     /// Removes the writes that would detach an existing key from its lease.
     async fn skip_leased(&mut self, batch: &mut Batch<u64>) -> Result<(), CliError> {
         for key in self.live_leases.find(self.session, batch).await? {
+            let is_copy = batch
+                .writes()
+                .iter()
+                .any(|write| write.key == key && matches!(write.change, Change::Expiring { .. }));
             batch.retain(|write| write.key != key);
-            self.lost.live_leases += 1;
+            self.lost.kept_leases += u64::from(is_copy);
+            self.lost.live_leases += u64::from(!is_copy);
             if self.args.dry_run {
                 Effect::Skip.print(self.session, &key)?;
-            } else if self.lost.live_leases <= NAMED {
+            } else if !is_copy && self.lost.live_leases <= NAMED {
                 warn(&format!("not imported: the key {} is attached to a live lease", shortened(&key)));
             }
         }
@@ -774,11 +794,20 @@ impl<'a> Import<'a> {
         if let Sink::Check(_) = self.sink {
             return Some(format!("{oversized} keys are too large for this cluster: shorten them"));
         }
+        let remedy = match self.can_fit {
+            true => "for large values, raise limits.max_value_bytes",
+            false => "shorten them",
+        };
         Some(format!(
-            "{oversized} keys are too large for this cluster, and {}: for large values, raise limits.max_value_bytes and repeat the import",
+            "{oversized} keys are too large for this cluster, and {}: {remedy} and repeat the import",
             self.so_far()
         ))
     }
+}
+
+/// Whether the maximum of `limits.max_value_bytes` admits a change.
+pub(in crate::cli) fn can_fit(key: &[u8], change: &Change) -> bool {
+    key.len() <= MAX_KEY_BYTES && change.value().is_none_or(|value| value.len() as u64 <= MAX_VALUE_BYTES)
 }
 
 /// Identifies a write without showing its value.

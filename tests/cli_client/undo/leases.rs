@@ -1,5 +1,8 @@
 //! Neither an import nor the restore of a key makes a copy of an expiring key permanent.
 
+use std::io::Read as _;
+use std::process::Stdio;
+
 use metcd_harness::{assert_contains, program};
 
 use super::{enable_auth, prepare, revision_of};
@@ -34,7 +37,14 @@ fn an_import_skips_and_counts_keys_with_a_lease_unless_they_get_a_ttl() {
             server.fails(3, &["get", "ended"]);
         }
     }
-    imports(&server, &[], export.replace(r#""lease""#, r#""ttl":"1h","lease""#), 3);
+    let done = server.metcd_with(&["import"], export.replace(r#""lease""#, r#""ttl":"1h","lease""#).as_bytes());
+    assert_eq!(
+        (done.code, done.text().as_str()),
+        (0, "imported 2 keys, 1 skipped\n"),
+        "{}",
+        done.stderr
+    );
+    assert_eq!(server.json(&["get", "live"]), live);
     assert!(server.json(&["get", "ended"])["lease"].is_string());
 }
 
@@ -59,12 +69,45 @@ fn an_export_has_the_remaining_ttl_of_each_key_that_is_no_lock_and_shares_no_lea
         let ttl = lease["ttl"].as_f64().unwrap();
         assert!(lease["owned"] == true && (seconds - 600.0..=seconds).contains(&ttl), "{lease}");
     }
-    assert_eq!(source.ok(&["export", "--serializable"]).matches("\"ttl\"").count(), 40);
+    let local = source.ok(&["export", "cron/7", "--serializable"]);
+    let local: serde_json::Value = serde_json::from_str(local.lines().next().unwrap()).unwrap();
+    assert!(local["ttl"].as_f64().unwrap() <= 3600.0, "{local}");
+    // The marker stays with its live lease.
+    let lease = lease_of(&source, "cron/7");
+    let done = source.metcd_with(&["import"], export.as_bytes());
+    assert_eq!(
+        (done.code, done.text().as_str()),
+        (0, "imported 1 keys, 43 skipped\n"),
+        "{}",
+        done.stderr
+    );
+    assert_eq!(lease_of(&source, "cron/7"), lease);
     // A key whose lease has ended since the revision must not return.
     let revision = revision_of(&source);
     prepare(&source, &["del cron/7"]);
     let earlier = source.ok(&["export", "cron/7", "--revision", &revision]);
     assert!(earlier.contains("\"lease\"") && !earlier.contains("\"ttl\""), "{earlier}");
+}
+
+#[test]
+fn an_export_has_the_ttl_of_a_key_that_is_written_again_after_its_start() {
+    let server = Server::start();
+    let value = "v".repeat(16 << 10);
+    imports(
+        &server,
+        &[],
+        String::from_iter((0..32).map(|n| format!(r#"{{"key":"a/{n}","value":"{value}"}}"#))),
+        32,
+    );
+    prepare(&server, &["put heartbeat 1 --ttl=1h"]);
+    // The full pipe stops the export before it reads the lease.
+    let mut export = crate::support::Running(server.command().arg("export").stdout(Stdio::piped()).spawn().unwrap());
+    let (mut stdout, mut text) = (export.0.stdout.take().unwrap(), String::new());
+    stdout.read_exact(&mut [0]).unwrap();
+    prepare(&server, &["put heartbeat 2 --ttl=2h"]);
+    stdout.read_to_string(&mut text).unwrap();
+    assert!(export.end().success());
+    assert_contains(text.lines().nth(32).unwrap(), &["heartbeat", "\"ttl\""]);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crate::cli::CliError;
 use crate::cli::changes::batch::{KeyResult, Write};
 use crate::cli::changes::show::{Effect, Keys};
 use crate::cli::client::Session;
+use crate::cli::import::can_fit;
 use crate::cli::io::output::warn;
 
 /// Numbers of keys.
@@ -31,6 +32,9 @@ pub(in crate::cli) struct Summary {
     /// Keys that another client changed after the start of the command.
     pub(super) kept_busy: Keys,
     pub(super) too_large: Keys,
+    /// A higher limit admits one of the keys in `too_large`.
+    #[serde(skip)]
+    can_fit: bool,
     dry_run: bool,
     /// The two parts of `written`.
     pub(super) created: u64,
@@ -51,7 +55,10 @@ impl Summary {
     pub(super) fn add(&mut self, write: &Write<Planned>, result: KeyResult) {
         match result {
             KeyResult::Conflict => return self.kept_busy.add(&write.key),
-            KeyResult::TooLarge(_) => return self.too_large.add(&write.key),
+            KeyResult::TooLarge(_) => {
+                self.can_fit |= can_fit(&write.key, &write.change);
+                return self.too_large.add(&write.key);
+            }
             KeyResult::Written => self.count(write.origin.effect),
         }
         if write.origin.is_newer {
@@ -119,6 +126,10 @@ impl Summary {
             "can be newer than the backup and are reverted: `metcd{flags} log KEY` shows their values until the history is compacted"
         );
         let newer = format!("can be newer than the backup and are kept: to revert them, use --revision {revision}");
+        let too_large = match self.can_fit {
+            true => "have values above the limit of this cluster: raise limits.max_value_bytes and run the command again",
+            false => "are too large for any cluster: their owners must write them again in smaller parts",
+        };
         for (keys, level, text) in [
             (
                 &self.new_leased,
@@ -138,11 +149,7 @@ impl Summary {
                 "not restored",
                 "were changed by other clients during the restore: stop these clients and run the command again",
             ),
-            (
-                &self.too_large,
-                "not restored",
-                "have values above the limit of this cluster: raise limits.max_value_bytes and run the command again",
-            ),
+            (&self.too_large, "not restored", too_large),
         ] {
             keys.report(level, text);
         }

@@ -345,7 +345,7 @@ fn oversized_key_is_reported_and_skipped() {
     source.ok(&["put", "big", &"v".repeat(101)]);
     source.ok(&["put", "c", "3"]);
     let done = once(&source, &target, &[]);
-    done.reports(1, &["key big", "1 keys are too large"]);
+    done.reports(1, &["key big", "1 keys are too large", "raise limits.max_value_bytes"]);
     assert_eq!(target.ok(&["ls", "--values"]), "a\t1\nc\t3\n");
 }
 
@@ -565,6 +565,47 @@ fn changes_that_a_progress_notification_has_overtaken_are_copied() {
         let has_compared = done.stderr.contains("comparing all keys again");
         assert_eq!(has_compared, behavior == Behavior::NoEvents, "{}", done.stderr);
     }
+}
+
+#[test]
+fn compaction_before_a_progress_notification_keeps_the_keys_of_early_clients() {
+    let (source, target) = (Server::start(), Server::start());
+    source.put_each(&["a", "b"], "1");
+    let proxy = Proxy::start(&source.url, Behavior::EarlyProgress);
+    let import = Import::start_at(&proxy.url, &target, &[]);
+    import.says("all keys are copied");
+    target.ok(&["put", "own", "x"]);
+    source.put_each(&["a", "b"], "2");
+    source.ok(&["compact", &source.json(&["get", "b"])["mod_revision"].to_string()]);
+    let done = import.switch();
+    assert_eq!(done.code, 0, "{}", done.stderr);
+    assert_eq!(target.ok(&["ls", "--values"]), "a\t2\nb\t2\nown\tx\n", "{}", done.stderr);
+}
+
+#[test]
+fn change_during_each_verification_is_copied_and_does_not_fail_the_switch() {
+    let (source, target) = (Server::start(), Server::start());
+    source.ok(&["put", "a", "1"]);
+    let proxy = Proxy::start(&source.url, Behavior::BusyLists);
+    let import = Import::start_at(&proxy.url, &target, &[]);
+    import.says("all keys are copied");
+    let done = import.switch();
+    assert_eq!(done.code, 0, "{}", done.stderr);
+    // One list follows the first copy, and one the switch.
+    let busy = source.json(&["get", "busy"]);
+    assert_eq!(busy["version"], 2);
+    assert_contains(&done.text(), &[&format!("up to revision {} of etcd", busy["mod_revision"])]);
+    // The signal can make the import repeat a write.
+    assert!(target.json(&["get", "busy"])["version"].as_u64() >= Some(2));
+}
+
+#[test]
+fn verification_lists_large_values_in_small_pages() {
+    let (source, target) = (Server::start(), Server::start());
+    assert_eq!(source.metcd_with(&["put", "a", "-"], &vec![b'v'; 1 << 20]).code, 0);
+    let proxy = Proxy::start(&source.url, Behavior::SmallLists(4));
+    let done = once_at(&proxy.url, &target, &[]);
+    assert_eq!(done.code, 0, "{}", done.stderr);
 }
 
 /// Forwards one connection to etcd. Its responses stall after each MiB for longer than the import waits for an event.

@@ -32,6 +32,16 @@ pub enum Behavior {
     NoEvents,
     /// The first watch ends after a progress notification that has overtaken its events.
     EarlyProgress,
+    /// Each list without values first writes the key `busy`.
+    BusyLists,
+    /// A list without values fails if its limit is above this number.
+    SmallLists(i64),
+}
+
+#[derive(prost::Message)]
+struct PutRequest {
+    #[prost(string, tag = "1")]
+    key: String,
 }
 
 #[derive(prost::Message)]
@@ -87,9 +97,15 @@ fn unknown(message: &'static str) -> Response {
     .into_response()
 }
 
+fn framed(message: &impl prost::Message) -> Body {
+    let message = message.encode_to_vec();
+    Body::from([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat())
+}
+
 async fn forward(State((member_url, behavior, watches)): State<(String, Behavior, Arc<AtomicU32>)>, request: Request) -> Response {
     let (mut head, mut body) = request.into_parts();
     let is_kine = matches!(behavior, Behavior::Kine | Behavior::OlderKine | Behavior::ShortKine);
+    let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http::<Body>();
     let (mut is_oversized, mut loses_events) = (false, false);
     match head.uri.path() {
         "/etcdserverpb.Lease/LeaseTimeToLive" if is_kine => return unknown("lease time to live is not supported"),
@@ -120,15 +136,21 @@ async fn forward(State((member_url, behavior, watches)): State<(String, Behavior
             if is_empty && range.key != b"\0" {
                 range.range_end = vec![1];
             }
+            if range.keys_only && matches!(behavior, Behavior::SmallLists(keys) if range.limit > keys) {
+                return unknown("out of memory");
+            }
+            if range.keys_only && behavior == Behavior::BusyLists {
+                let put = axum::http::Request::post(format!("{member_url}/etcdserverpb.KV/Put")).header("content-type", "application/grpc");
+                let put = put.body(framed(&PutRequest { key: "busy".to_owned() })).unwrap();
+                client.request(put).await.unwrap().into_body().collect().await.unwrap();
+            }
             range.limit = range.limit.min(500);
-            let message = range.encode_to_vec();
-            body = Body::from(Bytes::from([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat()));
+            body = framed(&range);
             head.headers.remove("content-length");
         }
         _ => {}
     }
     head.uri = format!("{member_url}{}", head.uri.path()).parse().unwrap();
-    let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
     let response = client.request(Request::from_parts(head, body)).await.unwrap().into_response();
     if loses_events {
         return response.map(|body| without_events(body, behavior == Behavior::EarlyProgress));

@@ -5,7 +5,7 @@
 //! reaches the revision of the last page, the target equals the source at that revision.
 //!
 //! Before 3.4.25 and 3.5.8, etcd sends a progress notification ahead of its queued events. The position of the mirror is therefore only a
-//! claim, which [`verify`](super::verify) confirms with a read, and a watch resumes after its last event.
+//! claim, which [`verify`](super::verify) confirms with a read, and a watch resumes after its last event unless that is compacted.
 //!
 //! *Invariants*
 //! - At most one page and one batch of changes are in memory, and a hash and the revision of each key.
@@ -31,6 +31,7 @@ use super::target::{Changes, Target, Written};
 use super::verify::{KeySample, Versions};
 use crate::cli::CliError;
 use crate::cli::changes::batch::Change;
+use crate::cli::import::can_fit;
 use crate::cli::keys::kv::shortened;
 
 /// Limits of a batch of changes.
@@ -104,6 +105,8 @@ pub(super) struct Mirror {
     pending_bytes: usize,
     /// All events up to this revision were received. 0 before the first watch.
     received: i64,
+    /// The events up to this revision were skipped, because pages or a progress notification replace them.
+    skipped: i64,
     /// The revision of the last progress notification.
     announced: i64,
     /// Everything up to this revision is written, according to the watch.
@@ -118,8 +121,8 @@ pub(super) struct Mirror {
     pub(super) unwanted: Versions,
     /// Keys that were skipped because their lease has expired, with that lease. Their delete events follow.
     pub(super) expired: BTreeMap<Bytes, i64>,
-    /// Keys that are too large for the target, and why.
-    pub(super) refused: BTreeMap<Bytes, String>,
+    /// Keys that are too large for the target, and whether a higher limit admits them.
+    pub(super) refused: BTreeMap<Bytes, bool>,
 }
 
 /// One paginated pass over all keys.
@@ -223,6 +226,7 @@ impl Mirror {
             pending: Changes::new(),
             pending_bytes: 0,
             received: 0,
+            skipped: 0,
             announced: 0,
             position: 0,
             goal: 0,
@@ -280,6 +284,11 @@ impl Mirror {
         Ok(())
     }
 
+    /// Whether the watch has sent each event after `revision`, up to the position. Events arrive in order, so the last one shows it.
+    pub(super) fn has_events_after(&self, revision: i64) -> bool {
+        (self.skipped.max(1)..self.received).contains(&revision) && self.received >= self.position
+    }
+
     /// Applies changes indefinitely.
     pub(super) async fn follow(&mut self) -> Result<(), CliError> {
         loop {
@@ -329,10 +338,11 @@ impl Mirror {
         if is_new {
             // Without a revision, kine would send its complete history.
             self.received = self.source.revision(&self.scope.read).await.map_err(Fault::Source)?;
+            self.skipped = self.received;
         }
         let watch = match self.source.watch(&self.scope.read, self.received + 1).await {
             Err(Trouble::Refused(status)) if status.code == Code::OutOfRange => {
-                self.begin_again("etcd has compacted changes that were not copied yet");
+                self.skip_compacted();
                 return Ok(());
             }
             watch => watch.map_err(Fault::Source)?,
@@ -347,6 +357,15 @@ impl Mirror {
         }
         self.watch = Some(watch);
         Ok(())
+    }
+
+    /// Resumes after the last progress notification, as an idle range needs. Without a later one, starts a new pass.
+    fn skip_compacted(&mut self) {
+        if self.announced > self.received {
+            (self.watch, self.received, self.skipped) = (None, self.announced, self.announced);
+        } else {
+            self.begin_again("etcd has compacted changes that were not copied yet");
+        }
     }
 
     /// Discards the watch and its events, and starts a new pass.
@@ -394,7 +413,7 @@ impl Mirror {
                 self.received = self.received.max(last - i64::from(is_part));
             }
             Ok(WatchMessage::Progress(revision)) => self.announced = self.announced.max(revision),
-            Ok(WatchMessage::Compacted) => self.begin_again("etcd has compacted changes that were not copied yet"),
+            Ok(WatchMessage::Compacted) => self.skip_compacted(),
             Ok(WatchMessage::TooLarge) if self.oversized == MAX_OVERSIZED => {
                 return Err(CliError::failed(
                     "etcd repeatedly sends more changes in one message than the import can receive: stop or slow down its clients",
@@ -536,7 +555,7 @@ impl Mirror {
                 self.refused.retain(|key, _| !changes.contains_key(key));
             }
             for (key, why) in refused {
-                self.refuse(key, why)?;
+                self.refuse(&key, changes.get(&key).is_some_and(|change| can_fit(&key, change)), &why)?;
             }
             if !lacks_lease {
                 return Ok(());
@@ -547,12 +566,12 @@ impl Mirror {
         }
     }
 
-    fn refuse(&mut self, key: Bytes, why: String) -> Result<(), CliError> {
+    fn refuse(&mut self, key: &[u8], can_fit: bool, why: &str) -> Result<(), CliError> {
         if self.refused.len() < NAMED {
-            self.report.say(&format!("not copied: key {}: {why}", shortened(&key)));
+            self.report.say(&format!("not copied: key {}: {why}", shortened(key)));
         }
         // Copy the key, so that it does not keep the page buffer alive.
-        self.refused.insert(Bytes::copy_from_slice(&key), why);
+        self.refused.insert(Bytes::copy_from_slice(key), can_fit);
         if self.refused.len() > MAX_REFUSED {
             return Err(CliError::Failed(format!(
                 "more than {MAX_REFUSED} keys are too large for this cluster: see limits.max_value_bytes in its configuration"

@@ -35,7 +35,7 @@ use self::mirror::{Mirror, Scope, Surplus};
 use self::report::Report;
 use self::source::{Login, Source, Span};
 use self::target::Target;
-use self::verify::verify;
+use self::verify::{verify, verify_after};
 use crate::cli::CliError;
 use crate::cli::admin::password;
 use crate::cli::client::Session;
@@ -239,42 +239,46 @@ struct Last {
 
 async fn last_changes(mirror: &mut Mirror, is_switch: bool) -> Result<Last, CliError> {
     mirror.source.timeout = Some(LAST_TIMEOUT);
-    let silent = |trouble| {
-        CliError::Failed(format!(
-            "cannot read the final revision of etcd ({trouble}): keep etcd running until the import exits"
-        ))
-    };
-    let span = mirror.scope.read.clone();
-    let mut revision = mirror.source.revision(&span).await.map_err(silent)?;
-    mirror.reach(revision).await?;
-    let mut is_written = is_switch;
-    let mut verified = None;
-    for _ in 0..QUIET_TRIES {
-        if !is_written {
-            break;
+    let latest = reach_latest(mirror).await?;
+    let mut is_written = is_switch && !becomes_idle(mirror, latest).await?;
+    let (mut keys, mut revision) = verify(mirror).await?;
+    if is_switch && !is_written {
+        let latest = reach_latest(mirror).await?;
+        // Leases can expire during the verification. The source then gets a further chance to become idle.
+        if latest > revision {
+            is_written = !becomes_idle(mirror, latest).await?;
+            (keys, revision) = verify_after(mirror, revision).await?;
         }
-        sleep(QUIET).await;
-        let earlier = revision;
-        revision = mirror.source.revision(&span).await.map_err(silent)?;
-        mirror.reach(revision).await?;
-        verified = None;
-        // A lease can expire during the verification. The source then gets a further chance to become idle.
-        if revision <= earlier {
-            verified = Some(verify(mirror).await?);
-            revision = mirror.source.revision(&span).await.map_err(silent)?;
-        }
-        is_written = revision > earlier;
     }
-    let (keys, revision) = match verified {
-        Some(verified) => verified,
-        None => verify(mirror).await?,
-    };
     check_scope(&mut mirror.source, &mirror.scope).await?;
     Ok(Last {
         keys,
         revision,
         is_written,
     })
+}
+
+/// Copies the changes up to the current revision of the source, and returns that revision.
+async fn reach_latest(mirror: &mut Mirror) -> Result<i64, CliError> {
+    let revision = mirror.source.revision(&mirror.scope.read).await.map_err(|trouble| {
+        CliError::Failed(format!(
+            "cannot read the final revision of etcd ({trouble}): keep etcd running until the import exits"
+        ))
+    })?;
+    mirror.reach(revision).await?;
+    Ok(revision)
+}
+
+/// Copies the changes after `revision` until the source is idle. Returns false if the changes continue.
+async fn becomes_idle(mirror: &mut Mirror, mut revision: i64) -> Result<bool, CliError> {
+    for _ in 0..QUIET_TRIES {
+        sleep(QUIET).await;
+        let earlier = std::mem::replace(&mut revision, reach_latest(mirror).await?);
+        if revision <= earlier {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The result of the import.
@@ -359,9 +363,12 @@ impl End {
             ));
         }
         if missing > 0 {
+            let remedy = match mirror.refused.values().any(|can_fit| *can_fit) {
+                true => "raise limits.max_value_bytes on all its members",
+                false => "shorten them in etcd",
+            };
             return Err(CliError::Failed(format!(
-                "{missing} keys are too large for this cluster and were not copied: raise limits.max_value_bytes on all its members and run the \
-                 import again"
+                "{missing} keys are too large for this cluster and were not copied: {remedy} and run the import again"
             )));
         }
         if is_written {

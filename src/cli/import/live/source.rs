@@ -135,6 +135,9 @@ pub(super) struct Source {
     /// Maximum duration of an outage. Unlimited if `None`.
     pub(super) timeout: Option<Duration>,
     page_keys: usize,
+    /// The size and the number of all keys that were read with their values.
+    read_bytes: usize,
+    read_keys: usize,
     /// Prefix length of the next subrange. See [`Span::part`].
     shared: usize,
     is_kine: bool,
@@ -169,6 +172,8 @@ impl Source {
             connection: None,
             cluster: None,
             timeout: None,
+            read_bytes: 0,
+            read_keys: 0,
             page_keys: FIRST_PAGE_KEYS,
             shared: 0,
             is_kine: false,
@@ -242,6 +247,8 @@ impl Source {
     pub(super) async fn page(&mut self, span: &Span) -> Result<Page, Trouble> {
         let page = self.read_page(span, RangeRequest::default()).await?;
         let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 1).sum();
+        self.read_bytes = self.read_bytes.saturating_add(bytes);
+        self.read_keys = self.read_keys.saturating_add(page.kvs.len());
         if let Some(average) = bytes.checked_div(page.kvs.len()) {
             let fitting = PAGE_BYTES / average.max(1);
             self.page_keys = fitting.clamp(1, (self.page_keys * 4).min(MAX_PAGE_KEYS));
@@ -249,7 +256,16 @@ impl Source {
         Ok(page)
     }
 
-    /// Reads the first page of a range at `revision`, possibly without values. These pages do not grow, because etcd loads their values.
+    /// Returns a clone for [`page_of_keys`](Self::page_of_keys). etcd loads the values of such a page, so their average size limits it.
+    pub(super) fn for_keys(&self) -> Source {
+        let mut source = self.clone();
+        if let Some(average) = self.read_bytes.checked_div(self.read_keys) {
+            source.page_keys = (PAGE_BYTES / average.max(1)).clamp(1, MAX_PAGE_KEYS);
+        }
+        source
+    }
+
+    /// Reads the first page of a range at `revision`, possibly without values.
     pub(super) async fn page_of_keys(&mut self, span: &Span, revision: i64) -> Result<Page, Trouble> {
         let options = RangeRequest {
             revision,

@@ -103,13 +103,20 @@ impl KeySample {
 
 /// Returns the number of copied keys and the revision at which the copy is complete.
 pub(super) async fn verify(mirror: &mut Mirror) -> Result<(i64, i64), CliError> {
+    verify_after(mirror, 0).await
+}
+
+/// Like [`verify`], for a copy that is confirmed up to the revision `confirmed`. Lists no keys if events cover the later revisions.
+///
+/// A read with `min_mod_revision` cannot replace the list: etcd ignores its limit, and loads all values of the range.
+pub(super) async fn verify_after(mirror: &mut Mirror, confirmed: i64) -> Result<(i64, i64), CliError> {
     let span = mirror.scope.read.clone();
     let mut number = 0;
     loop {
         let revision = mirror.source.revision(&span).await.map_err(Fault::Source)?;
         mirror.reach(revision).await?;
         number += 1;
-        let problem = match find_problem(mirror).await {
+        let problem = match find_problem(mirror, confirmed).await {
             Ok(None) => return Ok((mirror.keys.count().cast_signed(), mirror.position)),
             Ok(Some(problem)) => problem,
             Err(Trouble::Refused(status)) if status.code == Code::OutOfRange => {
@@ -127,32 +134,31 @@ pub(super) async fn verify(mirror: &mut Mirror) -> Result<(i64, i64), CliError> 
 }
 
 /// Returns the reason why the source does not confirm the copy at the position of the mirror.
-async fn find_problem(mirror: &mut Mirror) -> Result<Option<String>, Trouble> {
+async fn find_problem(mirror: &mut Mirror, confirmed: i64) -> Result<Option<String>, Trouble> {
     let (counted, _) = mirror.source.count_at(&mirror.scope.read, mirror.position).await?;
     let received = mirror.keys.count() + mirror.unwanted.count();
-    let wrong_count = |returned| {
-        Ok(Some(format!(
+    let returned = if received != counted.cast_unsigned() || mirror.has_events_after(confirmed) {
+        received
+    } else {
+        // A new connection does not wait behind the backlog of the watch.
+        let (mut source, mut next, mut listed) = (mirror.source.for_keys(), Some(mirror.scope.read.start.clone()), 0);
+        while let Some(start) = next {
+            let page = source.page_of_keys(&mirror.scope.read.from(start), mirror.position).await?;
+            if let Some(kv) = page.kvs.iter().find(|kv| copied_revision(mirror, &kv.key) != Some(kv.mod_revision)) {
+                let (key, revision) = (shortened(&kv.key), kv.mod_revision);
+                return Ok(Some(format!(
+                    "etcd has not sent the change of the key {key} at revision {revision}: stop its clients"
+                )));
+            }
+            (next, listed) = (page.next, listed + page.kvs.len() as u64);
+        }
+        listed
+    };
+    if returned != counted.cast_unsigned() {
+        return Ok(Some(format!(
             "etcd counts {counted} keys, but has returned {returned}: if it is another server with etcd's API, copy each --prefix \
              separately"
-        )))
-    };
-    if received != counted.cast_unsigned() {
-        return wrong_count(received);
-    }
-    // A new connection does not wait behind the backlog of the watch.
-    let (mut source, mut next, mut listed) = (mirror.source.clone(), Some(mirror.scope.read.start.clone()), 0);
-    while let Some(start) = next {
-        let page = source.page_of_keys(&mirror.scope.read.from(start), mirror.position).await?;
-        if let Some(kv) = page.kvs.iter().find(|kv| copied_revision(mirror, &kv.key) != Some(kv.mod_revision)) {
-            let (key, revision) = (shortened(&kv.key), kv.mod_revision);
-            return Ok(Some(format!(
-                "etcd has not sent the change of the key {key} at revision {revision}: stop its clients"
-            )));
-        }
-        (next, listed) = (page.next, listed + page.kvs.len() as u64);
-    }
-    if listed != received {
-        return wrong_count(listed);
+        )));
     }
     if lacks_health_key(mirror).await? {
         return Ok(Some(

@@ -1,16 +1,20 @@
 //! `metcd export` and the progress bars.
 //!
 //! An export has the JSON lines format of `GET /v1/kv` with `Accept: application/x-ndjson`. The last line contains the number of keys, so
-//! that truncation can be detected.
+//! that truncation can be detected. A key that was written with a TTL also has the field `ttl`, with its remaining seconds.
 
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ffi::OsString;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use futures_util::future::try_join_all;
 use indicatif::ProgressBar;
-use metcd_client::Range;
+use metcd_client::v1::lock_of_entry;
+use metcd_client::{Client, ClientError, KeyValue, Range};
 use metcd_setup::config::expand_home;
+use serde::Serialize;
 use serde_json::json;
 
 use super::changes::compare::{State, list_at};
@@ -20,6 +24,12 @@ use super::io::atomic_file::AtomicFile;
 use super::io::output::{json_text, progress_bar};
 use super::io::process::unless_interrupted;
 use super::{CliError, directory};
+
+/// Limits of the keys that wait while their leases are read concurrently.
+const WAITING_KEYS: usize = 16;
+const WAITING_BYTES: usize = 4 << 20;
+/// Reads of a key whose lease is replaced again before it can be read.
+const TRIES: usize = 5;
 
 /// `metcd export`
 #[derive(Debug, Args)]
@@ -101,16 +111,105 @@ async fn write_all(
     let revision = args.revision.unwrap_or(page.revision);
     let bar = progress("export", Unit::Keys, page.count);
     let mut scan = session.client.scan(&range, &list_at(Some(revision))).await?;
-    let mut count = 0;
-    while let Some(kv) = scan.next().await? {
-        writeln!(out, "{}", json_text(&kv)?).map_err(&unwritable)?;
-        count += 1;
-        bar.inc(1);
+    // Only the leader knows the remaining TTL.
+    let client = &session.linearizable().client;
+    let (mut count, mut shared, mut is_over) = (0, HashSet::new(), false);
+    while !is_over {
+        let (mut kvs, mut bytes) = (Vec::with_capacity(WAITING_KEYS), 0);
+        while kvs.len() < WAITING_KEYS && bytes < WAITING_BYTES {
+            let Some(kv) = scan.next().await? else {
+                is_over = true;
+                break;
+            };
+            bytes += kv.value.len();
+            kvs.push(kv);
+        }
+        let ttls = remaining_ttls(client, &kvs, &mut shared, args.revision.is_none()).await?;
+        for (kv, ttl) in kvs.iter().zip(ttls) {
+            writeln!(out, "{}", json_text(&Line { kv, ttl })?).map_err(&unwritable)?;
+        }
+        count += kvs.len() as u64;
+        bar.set_position(count);
     }
     writeln!(out, "{}", json!({"end": true, "count": count})).map_err(&unwritable)?;
     out.flush().map_err(&unwritable)?;
     bar.finish_and_clear();
     Ok(Exported { count, revision })
+}
+
+#[derive(Serialize)]
+struct Line<'a> {
+    #[serde(flatten)]
+    kv: &'a KeyValue,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<f64>,
+}
+
+/// The state of the lease of a key.
+#[derive(Clone, Copy)]
+enum Expiry {
+    /// The lease belongs to the key, and has these remaining seconds.
+    In(f64),
+    Shared,
+    Ended,
+}
+
+/// Returns the remaining seconds of each key that has its own lease. A lock, or a key of a shared lease, is valid only with its owner, so
+/// it gets no TTL. `shared` has the leases that need no further read. `is_latest` is false for an export of an earlier revision.
+async fn remaining_ttls(
+    client: &Client,
+    kvs: &[KeyValue],
+    shared: &mut HashSet<u64>,
+    is_latest: bool,
+) -> Result<Vec<Option<f64>>, ClientError> {
+    let ids: BTreeSet<u64> = kvs.iter().filter_map(lease_of_data).filter(|id| !shared.contains(id)).collect();
+    let expiries = try_join_all(ids.iter().map(|id| expiry(client, *id))).await?;
+    let leases: BTreeMap<u64, Expiry> = ids.into_iter().zip(expiries).collect();
+    shared.extend(
+        leases
+            .iter()
+            .filter(|(_, expiry)| matches!(expiry, Expiry::Shared))
+            .map(|(id, _)| *id),
+    );
+    let ttl = async |kv: &KeyValue| match lease_of_data(kv).and_then(|id| leases.get(&id).copied()) {
+        Some(Expiry::In(ttl)) => Ok(Some(ttl)),
+        Some(Expiry::Ended) if is_latest => current_ttl(client, &kv.key).await,
+        Some(Expiry::Ended | Expiry::Shared) | None => Ok(None),
+    };
+    try_join_all(kvs.iter().map(ttl)).await
+}
+
+/// Each put with a TTL replaces the lease, so a key can outlive the lease that it had at the start of the export.
+async fn current_ttl(client: &Client, key: &[u8]) -> Result<Option<f64>, ClientError> {
+    for _ in 0..TRIES {
+        let Some(id) = client.get(key).await?.as_ref().and_then(lease_of_data) else {
+            break;
+        };
+        match expiry(client, id).await? {
+            Expiry::In(ttl) => return Ok(Some(ttl)),
+            Expiry::Shared => break,
+            Expiry::Ended => {}
+        }
+    }
+    Ok(None)
+}
+
+fn lease_of_data(kv: &KeyValue) -> Option<u64> {
+    kv.lease.filter(|lease| lock_of_entry(&kv.key, *lease, kv.version).is_none())
+}
+
+async fn expiry(client: &Client, id: u64) -> Result<Expiry, ClientError> {
+    let lease = match client.lease(&id.to_string()).await {
+        Err(ClientError::Refused(problem)) if problem.status == 404 => return Ok(Expiry::Ended),
+        // The lease has keys that the user cannot read, or too many keys for a response.
+        Err(ClientError::Refused(problem)) if matches!(problem.status, 400 | 403 | 413 | 422) => return Ok(Expiry::Shared),
+        lease => lease?,
+    };
+    Ok(match (lease.owned, lease.remaining.unwrap_or(lease.ttl)) {
+        (false, _) => Expiry::Shared,
+        (true, ttl) if ttl > 0.0 => Expiry::In(ttl),
+        (true, _) => Expiry::Ended,
+    })
 }
 
 /// The unit of a progress bar.

@@ -34,6 +34,8 @@ use clap::{Args, ValueEnum};
 use encoding_rs::{Encoding, UTF_8};
 use metcd_client::text::units::format_duration;
 use metcd_client::text::{Fault, InvalidText, TextReader};
+use metcd_server::api::MAX_KEY_BYTES;
+use metcd_setup::config::MAX_VALUE_BYTES;
 use serde_json::{Map, Value, json};
 
 use self::check::Check;
@@ -42,7 +44,7 @@ use self::flat::{Flat, Syntax};
 use self::input::Input;
 use self::json::InputError;
 use self::leased::LiveLeases;
-use self::lists::{Item, JsonMap, Lists};
+use self::lists::{Item, JsonMap, Lists, Pages};
 use self::live::LiveArgs;
 use self::preview::{Counts, Preview};
 use self::repeats::{Overridden, Repeats};
@@ -85,8 +87,9 @@ JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequ
 {\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}. If the output of metcd export lacks its last line, {\"end\":true}, it counts as \
 truncated and the exit code is 1.
 
-Existing keys are overwritten. An entry without a ttl is skipped if it had a lease. It is also skipped, with exit code 1, if its key has \
-a lease in the cluster and you can read that key. Without read permission, the import warns, and detaches the key from its lease.
+Existing keys are overwritten. A ttl starts at the import. An entry without a ttl is skipped if it had a lease. It is also \
+skipped, with exit code 1, if its key has a lease in the cluster and you can read that key. Without read permission, the import warns, \
+and detaches the key from its lease.
 
 The formats env, properties, json-map and csv hold settings. If they repeat a key, only its last value is written, and a warning names \
 the key. YAML, TOML and other nested files are not converted to keys. Store such a file as one value: metcd put KEY - <FILE
@@ -254,9 +257,12 @@ impl<R: io::BufRead> Source<R> {
         }
     }
 
-    /// Returns whether an end line is required after `read` keys. Empty JSON input usually comes from a failed export.
-    fn needs_an_end(&self, read: u64) -> bool {
-        matches!(self, Self::Lists(lists) if lists.is_export || read == 0)
+    /// Returns the parser of JSON lists, the only format that shows whether it is complete.
+    fn lists(&self) -> Option<&Lists<R>> {
+        match self {
+            Self::Lists(lists) => Some(lists),
+            Self::Map(_) | Self::Flat(_) | Self::Table(_) => None,
+        }
     }
 }
 
@@ -315,32 +321,34 @@ enum End {
     Open,
     /// An end line, which must be the last item.
     Line,
-    /// The end of a complete list.
+    /// The end of a list.
     List,
-    /// The end of an incomplete list, with the number of keys read and the total.
-    Part(u64, u64),
 }
 
 impl End {
     /// Returns an error message if the input is incomplete.
-    fn missing(self, needs_an_end: bool, import: &Import<'_>) -> Option<String> {
+    fn missing<R>(self, lists: &Lists<R>, import: &Import<'_>) -> Option<String> {
         let so_far = match import.sink {
             Sink::Check(_) => String::new(),
             Sink::Preview(_) | Sink::Cluster { .. } => format!(" Its {}.", import.so_far()),
         };
+        if let Some(Pages { read, count, .. }) = &lists.incomplete {
+            let total = if count > read { count.to_string() } else { "its".to_owned() };
+            return Some(format!(
+                "has a list with {read} of {total} keys.{so_far} To get all keys, use metcd export, or \
+                 etcdctl get without --limit"
+            ));
+        }
         match self {
-            Self::Line | Self::List => None,
-            Self::Open if !needs_an_end => None,
+            Self::Line => None,
+            // Empty JSON input usually comes from a failed export.
             Self::Open if import.read == 0 => Some("contains no keys and no end line: check the program that wrote it".to_owned()),
             // The export may be truncated at a line boundary.
-            Self::Open => Some(format!(
+            Self::Open | Self::List if lists.is_export => Some(format!(
                 "has no end line and may be a truncated export.{so_far} If it is complete, append \
                  {{\"end\":true}}"
             )),
-            Self::Part(read, count) => Some(format!(
-                "is a list with {read} of {count} keys.{so_far} To get all keys, use metcd export, or \
-                 etcdctl get without --limit"
-            )),
+            Self::Open | Self::List => None,
         }
     }
 }
@@ -351,6 +359,8 @@ struct Lost {
     leases: u64,
     /// Keys that have a lease in the cluster.
     live_leases: u64,
+    /// Like `live_leases`, for entries that had a lease too. No permanent value is lost.
+    kept_leases: u64,
     sessions: u64,
     flags: u64,
     namespaces: u64,
@@ -372,6 +382,7 @@ impl Lost {
         let parts = [
             ("leases", self.leases),
             ("live_leases", self.live_leases),
+            ("kept_leases", self.kept_leases),
             ("sessions", self.sessions),
             ("flags", self.flags),
             ("namespaces", self.namespaces),
@@ -388,6 +399,10 @@ impl Lost {
                     "not imported: {count} keys had a lease, and would never expire without it. To keep such a key, add a field such as \
                      \"ttl\":\"1h\" to its line in an export of metcd, or write it with `metcd put`"
                 ),
+                "kept_leases" => format!(
+                    "not imported: {count} keys with a TTL are attached to a live lease. To replace such a key, remove the field `lease` \
+                     from its entry"
+                ),
                 _ => format!("{what} are not imported, affected keys: {count}"),
             })
             .collect();
@@ -396,7 +411,7 @@ impl Lost {
 
     /// Returns the end of the summary line.
     fn skipped(&self) -> String {
-        match self.leases + self.live_leases {
+        match self.leases + self.live_leases + self.kept_leases {
             0 => String::new(),
             count => format!(", {count} skipped"),
         }
@@ -440,6 +455,8 @@ struct Import<'a> {
     batch: Batch<u64>,
     /// Number of keys that the server has rejected for their size.
     oversized: u64,
+    /// A higher limit admits one of them.
+    can_fit: bool,
     read: u64,
     imported: u64,
     /// Number of keys that `--skip-unchanged` has skipped.
@@ -467,6 +484,7 @@ impl<'a> Import<'a> {
             outside: 0,
             batch: Batch::default(),
             oversized: 0,
+            can_fit: false,
             read: 0,
             imported: 0,
             unchanged: 0,
@@ -505,7 +523,7 @@ impl<'a> Import<'a> {
             warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
         }
         match (result, &self.sink) {
-            (Ok(()), _) => self.conclude(name, source.needs_an_end(self.read)).await,
+            (Ok(()), _) => self.conclude(name, source.lists()).await,
             (Err(CliError::ReaderGone), _) => Err(CliError::ReaderGone),
             (Err(error), Sink::Check(_)) => Err(error.reworded(format!("{error}; {NOTHING_IMPORTED}"))),
             (Err(error), _) => Err(error.reworded(format!("{error}; {} before", self.so_far()))),
@@ -513,7 +531,7 @@ impl<'a> Import<'a> {
     }
 
     /// Reports the warnings and the errors that depend on the whole input.
-    async fn conclude(&mut self, name: &str, needs_an_end: bool) -> Result<(), CliError> {
+    async fn conclude<R>(&mut self, name: &str, lists: Option<&Lists<R>>) -> Result<(), CliError> {
         if self.outside > 0 && self.outside == self.read {
             return Err(CliError::Failed(format!(
                 "no key of {name} starts with the prefix: check --prefix. {ONLY_SELECTS}"
@@ -521,10 +539,12 @@ impl<'a> Import<'a> {
         }
         let is_check = matches!(self.sink, Sink::Check(_));
         if !is_check {
-            self.warn_of_omissions(self.format == FileFormat::Json && !needs_an_end);
+            self.warn_of_omissions(self.format == FileFormat::Json && lists.is_some_and(|lists| !lists.has_metadata));
         }
         // Fail, so that a script does not mistake a partial restore for a complete one.
-        let truncated = self.end.missing(needs_an_end, self).map(|why| format!("{name} {why}"));
+        let truncated = lists
+            .and_then(|lists| self.end.missing(lists, self))
+            .map(|why| format!("{name} {why}"));
         let mut faults = Vec::from_iter(self.too_large().into_iter().chain(truncated));
         let shortage = match &mut self.sink {
             Sink::Check(check) => check.shortage().await,
@@ -625,15 +645,15 @@ impl<'a> Import<'a> {
     async fn take(&mut self, line: u64, item: Item) -> Result<(), CliError> {
         let wrong = |why: String| Err(CliError::Failed(format!("line {line}: {why}")));
         match item {
-            Item::ListEnd(_) if self.end == End::Line => Ok(()),
+            Item::ListEnd if self.end == End::Line => Ok(()),
             _ if self.end == End::Line => wrong("unexpected input after the end line".to_owned()),
             Item::End(Some(count)) if count != self.read => wrong(format!("expected {count} keys, found {}", self.read)),
             Item::End(_) => {
                 self.end = End::Line;
                 Ok(())
             }
-            Item::ListEnd(part) => {
-                self.end = part.map_or(End::List, |(read, count)| End::Part(read, count));
+            Item::ListEnd => {
+                self.end = End::List;
                 Ok(())
             }
             Item::Entry(entry) if entry.key.is_empty() => wrong("the key is empty".to_owned()),
@@ -662,7 +682,7 @@ impl<'a> Import<'a> {
         }
         let has_value = entry.value.is_some();
         // The owner of a lock or a registration can have exited, and nothing would delete the copy.
-        if entry.had_lease {
+        if entry.had_lease && entry.ttl.is_none() {
             self.lost.leases += 1;
             self.needs_values &= !has_value;
             return match self.sink {
@@ -681,9 +701,11 @@ impl<'a> Import<'a> {
             expected_revision: None,
             origin: number,
         };
+        let copy = (entry.had_lease && !matches!(self.sink, Sink::Check(_))).then(|| write.key.clone());
         if let Some(full) = self.batch.push(write) {
             self.write(full).await?;
         }
+        self.live_leases.copies.extend(copy);
         self.without_value += u64::from(!has_value);
         self.needs_values &= !has_value;
         Ok(())
@@ -710,6 +732,7 @@ impl<'a> Import<'a> {
                 return;
             };
             self.oversized += 1;
+            self.can_fit |= can_fit(&write.key, &write.change);
             if self.oversized <= NAMED {
                 warn(&format!("not imported: {}: {why}", described(write)));
             }
@@ -740,11 +763,16 @@ impl<'a> Import<'a> {
     /// Removes the writes that would detach an existing key from its lease.
     async fn skip_leased(&mut self, batch: &mut Batch<u64>) -> Result<(), CliError> {
         for key in self.live_leases.find(self.session, batch).await? {
+            let is_copy = batch
+                .writes()
+                .iter()
+                .any(|write| write.key == key && matches!(write.change, Change::Expiring { .. }));
             batch.retain(|write| write.key != key);
-            self.lost.live_leases += 1;
+            self.lost.kept_leases += u64::from(is_copy);
+            self.lost.live_leases += u64::from(!is_copy);
             if self.args.dry_run {
                 Effect::Skip.print(self.session, &key)?;
-            } else if self.lost.live_leases <= NAMED {
+            } else if !is_copy && self.lost.live_leases <= NAMED {
                 warn(&format!("not imported: the key {} is attached to a live lease", shortened(&key)));
             }
         }
@@ -766,11 +794,20 @@ impl<'a> Import<'a> {
         if let Sink::Check(_) = self.sink {
             return Some(format!("{oversized} keys are too large for this cluster: shorten them"));
         }
+        let remedy = match self.can_fit {
+            true => "for large values, raise limits.max_value_bytes",
+            false => "shorten them",
+        };
         Some(format!(
-            "{oversized} keys are too large for this cluster, and {}: for large values, raise limits.max_value_bytes and repeat the import",
+            "{oversized} keys are too large for this cluster, and {}: {remedy} and repeat the import",
             self.so_far()
         ))
     }
+}
+
+/// Whether the maximum of `limits.max_value_bytes` admits a change.
+pub(in crate::cli) fn can_fit(key: &[u8], change: &Change) -> bool {
+    key.len() <= MAX_KEY_BYTES && change.value().is_none_or(|value| value.len() as u64 <= MAX_VALUE_BYTES)
 }
 
 /// Identifies a write without showing its value.

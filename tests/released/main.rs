@@ -15,16 +15,18 @@ use serde_json::{Value, json};
 
 /// The releases, oldest first.
 const RELEASES: &[&str] = &[
-    "570a4ed", "d0d86a6", "94e306c", "9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724",
+    "570a4ed", "d0d86a6", "94e306c", "9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724", "4b00a72",
 ];
 
 /// The releases with a witness and a continuous backup.
-const WITNESS_RELEASES: &[&str] = &["94e306c", "9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724"];
+const WITNESS_RELEASES: &[&str] = &[
+    "94e306c", "9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724", "4b00a72",
+];
 
 /// The releases whose data was created by a program with RocksDB.
 #[cfg(feature = "rocksdb")]
 const ROCKSDB_RELEASES: &[&str] = &[
-    "570a4ed", "94e306c", "9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724",
+    "570a4ed", "94e306c", "9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724", "4b00a72",
 ];
 
 fn fixture(release: &str, name: &str) -> PathBuf {
@@ -166,7 +168,7 @@ async fn data_with_the_log_in_sled_is_opened() {
 
 #[tokio::test]
 async fn a_log_with_exchanged_journal_halves_is_opened() {
-    for release in ["5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724"] {
+    for release in ["5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724", "4b00a72"] {
         opens_exchanged_halves(release).await;
     }
 }
@@ -397,7 +399,7 @@ async fn a_witness_is_opened_and_sends_the_writes_that_a_member_lacks() {
 
 #[tokio::test]
 async fn a_converted_directory_of_etcd_is_opened_and_reverted() {
-    for release in ["9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724"] {
+    for release in ["9eb1860", "5695ff3", "a40605f", "ec8a44d", "82d2959", "5476724", "4b00a72"] {
         opens_and_reverts(release).await;
     }
 }

@@ -62,7 +62,7 @@ class Connection:
     """A persistent connection to a client port, for one thread."""
 
     def __init__(self, machine: Machine) -> None:
-        self.site, self.local_token, ip = machine.site, machine.data / "admin-token", machine.ip
+        self.site, self.data, ip = machine.site, machine.data, machine.ip
         self.token: str | None = None
         self.http = (
             http.client.HTTPSConnection(ip, 3379, context=self.site.context) if self.site.context else http.client.HTTPConnection(ip, 3379)
@@ -85,7 +85,9 @@ class Connection:
 
     def new_root_token(self) -> str | None:
         """Equals `metcd --local token new root`."""
-        local_token = self.local_token.read_text().strip() if self.local_token.exists() else ""
+        # The last place is that of 0.9.0 with etcd's flags.
+        files = (self.data / place / "admin-token" for place in [".", "member/snap/db", "member/snap/metcd"])
+        local_token = next((file.read_text().strip() for file in files if file.exists()), "")
         response = self.request("POST", "/v1/auth/tokens", {"user": "root"}, token=local_token)
         return response.json["token"] if response.status == 201 else None
 

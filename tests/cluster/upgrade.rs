@@ -189,7 +189,7 @@ async fn locks_work_under_a_leader_of_the_older_release() {
     let mut old_command = program(old);
     old_command.args([
         "lock",
-        "job",
+        "lock/job",
         "--endpoints",
         &cluster.url(2),
         "--timeout",
@@ -267,7 +267,7 @@ async fn rolling_upgrade_and_rollback_fail_no_request() {
     println!("{acknowledged} writes acknowledged, none failed, none lost");
 }
 
-/// Runs the commands of the changelog that return the files of a stopped member to the top of its data directory.
+/// Runs the commands of the changelog that return the files of a stopped member to their place in the older release.
 fn move_files_back(node: &Node) {
     let (_, rest) = include_str!("../../CHANGELOG.md")
         .split_once("tests/cluster/upgrade.rs -->\n```sh")
@@ -293,8 +293,8 @@ async fn members_with_etcds_flags_are_upgraded_and_rolled_back() {
     let load = Load::start(&cluster.urls(), CLIENTS);
     for id in cluster.ids() {
         change(&mut cluster, &load, id, &binary()).await;
-        let names = std::fs::read_dir(&cluster.node(id).data_dir).unwrap();
-        assert_eq!(Vec::from_iter(names.map(|entry| entry.unwrap().file_name())), ["member"]);
+        let names = std::fs::read_dir(cluster.node(id).data_dir.join("member/snap")).unwrap();
+        assert_eq!(Vec::from_iter(names.map(|entry| entry.unwrap().file_name())), ["db"]);
     }
     for (id, upgrades_again) in [(1, false), (2, true), (2, true)] {
         let node = cluster.node(id);
@@ -303,10 +303,8 @@ async fn members_with_etcds_flags_are_upgraded_and_rolled_back() {
         node.run_as(old.clone());
         node.start();
         assert!(!node.ended(SOON).await.success(), "the older release must reject the new layout");
-        // Another program has taken the name of a part.
-        if id == 2 {
-            std::fs::create_dir_all(node.data_dir.join("snapshots/other")).unwrap();
-        }
+        move_files_back(node);
+        // A repetition changes nothing.
         move_files_back(node);
         node.start();
         cluster.ready(id).await;
@@ -315,7 +313,6 @@ async fn members_with_etcds_flags_are_upgraded_and_rolled_back() {
             change(&mut cluster, &load, id, &binary()).await;
         }
     }
-    assert!(cluster.node(2).data_dir.join("snapshots/other").exists());
 
     assert_load_is_stored(&cluster, &cluster.ids(), load.end().await).await;
     cluster.same_content(&cluster.ids()).await;

@@ -1,4 +1,4 @@
-//! The move of a directory below `member`, at the first start with etcd's command line.
+//! The move of a directory to `member/snap/db`, at the first start with etcd's command line.
 
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
@@ -11,13 +11,17 @@ use crate::{extract, fixture};
 
 /// The last release that kept its files next to `member`.
 const RELEASE: &str = "5476724";
-const BELOW: &str = "member/snap/metcd";
+/// The release that kept its files in [`BESIDE`].
+const RELEASE_BESIDE: &str = "4b00a72";
+const BESIDE: &str = "member/snap/metcd";
+const BELOW: &str = "member/snap/db";
 
 struct Member {
     root: tempfile::TempDir,
     dir: PathBuf,
     port: u16,
     flags: Vec<String>,
+    release: &'static str,
     wal_engine: &'static str,
 }
 
@@ -36,18 +40,24 @@ impl Member {
             dir,
             port,
             flags: flags.split(' ').map(str::to_owned).collect(),
+            release: RELEASE,
             wal_engine: "sled",
         }
     }
 
     fn of(name: &str) -> Member {
+        Member::of_release(RELEASE, name)
+    }
+
+    fn of_release(release: &'static str, name: &str) -> Member {
         let mut member = Member::new();
-        member.extract(RELEASE, name);
+        member.extract(release, name);
         member
     }
 
-    fn extract(&mut self, release: &str, name: &str) {
+    fn extract(&mut self, release: &'static str, name: &str) {
         extract(release, name, &self.dir);
+        self.release = release;
         self.wal_engine = match name {
             "etcd-flags-sled" => "raft-engine",
             "etcd-flags-rocksdb" => "rocksdb",
@@ -88,7 +98,12 @@ impl Member {
     #[track_caller]
     fn has_all_keys(&self, name: &str) {
         let _server = self.start();
-        let kept: Value = serde_json::from_slice(&std::fs::read(fixture(RELEASE, &format!("{name}.json"))).unwrap()).unwrap();
+        self.serves_all_keys(name);
+    }
+
+    #[track_caller]
+    fn serves_all_keys(&self, name: &str) {
+        let kept: Value = serde_json::from_slice(&std::fs::read(fixture(self.release, &format!("{name}.json"))).unwrap()).unwrap();
         let response = self.get("/v1/hash");
         assert!(response.contains(kept["hash"].as_str().unwrap()), "{response}");
     }
@@ -107,11 +122,15 @@ fn each_store_moves_below_member_and_other_files_stay() {
     if cfg!(feature = "rocksdb") {
         cases.push(("etcd-flags-rocksdb", "member"));
     }
-    for (name, remaining) in cases {
-        let member = Member::of(name);
-        member.shell("mkdir before-recovery-1 member.before-metcd-1; touch before-recovery-1/boot member/snap/monday.db");
-        let inode = member.dir.join("identity.toml").metadata().unwrap().ino();
+    let places = [(RELEASE, "."), (RELEASE_BESIDE, BESIDE)];
+    for ((release, place), (name, remaining)) in places.into_iter().flat_map(|place| cases.iter().map(move |case| (place, *case))) {
+        let member = Member::of_release(release, name);
+        member.shell(&format!(
+            "touch member/snap/monday.db; cd {place}; mkdir before-recovery-1 member.before-metcd-1; touch before-recovery-1/boot"
+        ));
+        let inode = member.dir.join(place).join("identity.toml").metadata().unwrap().ino();
         member.has_all_keys(name);
+        assert!(member.log().contains("moved the files") && !member.dir.join(BESIDE).exists());
         assert_eq!(member.names(), remaining);
         member.shell("find member -name '*.snap' -delete");
         assert_eq!(member.dir.join(BELOW).join("identity.toml").metadata().unwrap().ino(), inode);
@@ -123,8 +142,11 @@ fn each_store_moves_below_member_and_other_files_stay() {
 
 #[test]
 fn a_conversion_and_a_revert_of_the_release_continue() {
-    for name in ["converting", "reverted"] {
-        let member = Member::of(name);
+    for (release, name) in [RELEASE, RELEASE_BESIDE]
+        .into_iter()
+        .flat_map(|release| [(release, "converting"), (release, "reverted")])
+    {
+        let member = Member::of_release(release, name);
         let server = member.start();
         assert!(member.get("/before").ends_with("from etcd"));
         assert_eq!(member.get("/after").ends_with("from metcd"), name == "reverted");
@@ -133,7 +155,7 @@ fn a_conversion_and_a_revert_of_the_release_continue() {
         assert_eq!(member.names(), "member");
         drop(server);
 
-        let member = Member::of(name);
+        let member = Member::of_release(release, name);
         let dir = member.dir.to_str().unwrap();
         crate::metcd(&["etcd", "revert", "--data-dir", dir]);
         let status: Value = serde_json::from_slice(&crate::metcd(&["snapshot", "status", dir, "-o", "json"]).stdout).unwrap();
@@ -182,6 +204,16 @@ fn a_rejected_start_moves_nothing() {
     lock.lock().unwrap();
     member.fails(program(metcd_path()).arg("etcd"), "is in use");
     assert_eq!(member.names(), format!("LOCK {before}"));
+
+    let member = Member::of_release(RELEASE_BESIDE, "etcd-flags-memory");
+    member.fails(
+        program(metcd_path()).args(["etcd", "--initial-cluster-state=old"]),
+        "is not new or existing",
+    );
+    let lock = std::fs::File::create(member.dir.join(BESIDE).join("LOCK")).unwrap();
+    lock.lock().unwrap();
+    member.fails(program(metcd_path()).arg("etcd"), "is in use");
+    assert!(member.dir.join(BELOW).is_file());
 }
 
 #[test]
@@ -192,7 +224,7 @@ fn an_unused_member_below_gives_way() {
     let own = peer("default");
     waiting.args(["etcd", "--initial-advertise-peer-urls", own.split_once('=').unwrap().1]);
     let server = member.spawn(waiting.arg(format!("--initial-cluster={own},{}", peer("absent"))));
-    wait_for("the identity", || member.dir.join(BELOW).join("boot").exists().then_some(()));
+    wait_for("the identity", || member.dir.join(BESIDE).join("boot").exists().then_some(()));
     drop(server);
     member.extract(RELEASE, "etcd-flags-memory");
     member.has_all_keys("etcd-flags-memory");
@@ -237,6 +269,49 @@ fn links_and_mount_points_keep_their_place() {
 }
 
 #[test]
+fn a_directory_with_a_mount_point_stays_behind_a_link() {
+    const NAME: &str = "etcd-flags-memory";
+    for part in [BESIDE, "member/snap/metcd/wal"] {
+        let member = Member::of_release(RELEASE_BESIDE, NAME);
+        member.shell(&format!("mv {part} ../content"));
+        let Some(_volume) = SmallDisk::mount_at(member.dir.join(part), 400) else {
+            return;
+        };
+        member.shell(&format!("mv ../content/* {part}"));
+        member.has_all_keys(NAME);
+        assert!(member.log().contains("is only a link"), "{}", member.log());
+        member.shell(&format!("test -L {BELOW}; ! cp {BELOW} ../plain"));
+        crate::metcd(&["etcd", "revert", "--data-dir", member.dir.to_str().unwrap()]);
+        member.shell(&format!("cp {BELOW} ../plain"));
+        member.has_all_keys(NAME);
+    }
+
+    // A link moves like a directory.
+    let member = Member::of_release(RELEASE_BESIDE, NAME);
+    member.shell(&format!("mv {BESIDE} ../content; ln -s ../../../content {BESIDE}"));
+    member.has_all_keys(NAME);
+    member.shell(&format!("test -L {BELOW}; test ! -e {BESIDE}"));
+}
+
+#[test]
+fn a_full_disk_does_not_prevent_the_exchange() {
+    let mut member = Member::new();
+    let Some(disk) = SmallDisk::mount_at(member.dir.clone(), 100) else {
+        return;
+    };
+    member.extract(RELEASE_BESIDE, "etcd-flags-sled");
+    disk.fill(0);
+    // Without a reserve file, the release also fails.
+    member.fails(program(metcd_path()).arg("etcd"), "No space left");
+    assert!(member.dir.join(BELOW).is_file());
+    disk.make_room();
+    member.shell(&format!("head -c 16777216 /dev/zero >{BESIDE}/reserve"));
+    disk.fill(0);
+    member.has_all_keys("etcd-flags-sled");
+    assert!(member.dir.join(BELOW).is_dir());
+}
+
+#[test]
 fn a_full_disk_needs_only_the_reserve_file() {
     for has_reserve in [true, false] {
         let mut member = Member::new();
@@ -267,10 +342,12 @@ fn a_revert_by_root_leaves_the_files_with_their_user() {
         not_tested("the owner of moved files. It needs root");
         return;
     }
-    let member = Member::of("converted");
-    member.shell("chown -R 3379:3379 .");
-    crate::metcd(&["etcd", "revert", "--data-dir", member.dir.to_str().unwrap()]);
-    member.shell("! find . -user 0 | grep .");
+    for release in [RELEASE, RELEASE_BESIDE] {
+        let member = Member::of_release(release, "converted");
+        member.shell("chown -R 3379:3379 .");
+        crate::metcd(&["etcd", "revert", "--data-dir", member.dir.to_str().unwrap()]);
+        member.shell("! find . -user 0 | grep .");
+    }
 }
 
 fn has_strace() -> bool {
@@ -283,25 +360,27 @@ fn has_strace() -> bool {
 
 /// Kills the move before each sync. `prepare` creates the directory, and `check` starts the member.
 fn kill_at_each_step(prepare: impl Fn(&mut Member), check: impl Fn(&Member)) {
+    let steps = kill_at_each_step_with("-etrace=fsync", prepare, check);
+    assert!(steps > 20, "{steps}");
+}
+
+/// Like [`kill_at_each_step`], with a further option of strace. Returns the number of steps.
+fn kill_at_each_step_with(option: &str, prepare: impl Fn(&mut Member), check: impl Fn(&Member)) -> u32 {
     let has_etcd = program("etcd").arg("--version").output().is_ok();
-    for number in 1.. {
+    let mut number = 0;
+    loop {
+        number += 1;
         let mut member = Member::new();
         prepare(&mut member);
         let inject = format!("-einject=fsync:signal=KILL:when={number}");
-        member.fails(program("strace").args(["-o/dev/null", &inject, metcd_path(), "etcd"]), "");
-        let is_complete = !member.dir.join("identity.toml").exists();
+        member.fails(program("strace").args(["-o/dev/null", option, &inject, metcd_path(), "etcd"]), "");
+        let is_complete = member.dir.join(BELOW).is_dir() && !member.dir.join(BESIDE).exists();
         if has_etcd {
             member.fails(&mut program("etcd"), "member");
         }
-        // A release that ignores the files below `member` must have all files, or fail.
-        if let Some(old) = std::env::var_os("METCD_OLD")
-            && !member.dir.join("boot").exists()
-        {
-            member.fails(program(old).arg("etcd"), "");
-        }
         check(&member);
         if is_complete {
-            return assert!(number > 20, "{number}");
+            return number;
         }
     }
 }
@@ -319,6 +398,45 @@ fn a_kill_at_each_step_loses_nothing() {
     // `member` of 0.3.0 is a regular file.
     kill_at_each_step(|member| member.extract("9eb1860", "converted"), has_first_key);
     kill_at_each_step(|member| member.extract(RELEASE, "converting"), has_first_key);
+}
+
+/// The faults of a file system with and without an atomic exchange.
+const EXCHANGES: [&str; 2] = ["-etrace=fsync", "-einject=renameat2:error=EINVAL"];
+
+#[test]
+fn a_kill_at_each_step_of_the_exchange_loses_nothing() {
+    const NAME: &str = "etcd-flags-memory";
+    for option in EXCHANGES.into_iter().filter(|_| has_strace()) {
+        let check = |member: &Member| {
+            member.has_all_keys(NAME);
+            member.shell("test \"$(ls member/snap)\" = db");
+        };
+        let steps = kill_at_each_step_with(option, |member| member.extract(RELEASE_BESIDE, NAME), check);
+        assert!(steps > 2, "{steps}");
+    }
+}
+
+#[test]
+#[ignore = "upgrade: needs METCD_OLD"]
+fn the_previous_release_has_all_keys_or_exits_at_each_step() {
+    const NAME: &str = "etcd-flags-memory";
+    let old = std::env::var_os("METCD_OLD").expect("METCD_OLD names the older program");
+    for option in EXCHANGES.into_iter().filter(|_| has_strace()) {
+        let check = |member: &Member| {
+            if member.dir.join(BELOW).is_dir() {
+                member.fails(program(&old).arg("etcd"), "directory");
+                let mut serve = program(&old);
+                let log = member.root.path().join("log");
+                ServerProcess::spawn_with_log(serve.args(["serve", "--data-dir"]).arg(&member.dir), &log).fails_with("data");
+            } else {
+                let mut server = member.spawn(program(&old).arg("etcd"));
+                server.ready(member.port, "/readyz");
+                member.serves_all_keys(NAME);
+            }
+            member.has_all_keys(NAME);
+        };
+        kill_at_each_step_with(option, |member| member.extract(RELEASE_BESIDE, NAME), check);
+    }
 }
 
 #[test]
@@ -355,7 +473,7 @@ fn each_rename_is_durable_before_the_next_one() {
     for line in std::fs::read_to_string(trace).unwrap().lines() {
         if line.starts_with("fsync") {
             pending.retain(|directory| !line.contains(&format!("<{directory}>")));
-        } else if line.starts_with("rename") && line.ends_with("= 0") {
+        } else if line.starts_with("rename") && line.ends_with("= 0") && !line.contains("exchange-trial") {
             assert_eq!(pending, [""; 0], "{line}");
             let paths = line.split('"').skip(1).step_by(2);
             pending.extend(paths.map(|path| Path::new(path).parent().unwrap().display().to_string()));

@@ -22,7 +22,7 @@ use crate::cli::{CliError, print};
                   then. The members can have stopped at different revisions. The command warns if uncommitted writes can fail etcd's \
                   initial corruption check, or if the database fills 90 % of etcd's quota.\n\n\
                   A later start of metcd continues with its own files if etcd has not written. Otherwise it moves them to \
-                  member/snap/metcd/before-recovery-1, and converts the directory again."
+                  member/snap/db/before-recovery-1, and converts the directory again."
 )]
 struct Revert {
     /// Data directory of the member.
@@ -61,7 +61,12 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
     warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
     let own = own_directory(&path, true);
     let reverted = if DataDir::is_bound(&own) {
-        recovery::revert(&config_of(&own)?, &options).map_err(CliError::failed)?
+        let reverted = recovery::revert(&config_of(&own)?, &options);
+        if reverted.is_err() {
+            // A repeated revert that fails leaves a marker, which must not stay in the place of the database.
+            let _ = relocate::prepare(&path);
+        }
+        reverted.map_err(CliError::failed)?
     } else if etcd::is_owned_by_etcd(&own) {
         None
     } else {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use metcd_client::member_url::MemberUrl;
 use metcd_core::state::command::{MemberRecord, MemberRole};
-use metcd_setup::config::{Config, given_directory, parse_etcd_peer_url};
+use metcd_setup::config::{Config, given_directory, own_directory, parse_etcd_peer_url};
 use metcd_setup::datadir::etcd::{self, Reverted};
 use metcd_setup::datadir::{DataDir, origin};
 use metcd_storage::disk::create_dir_durably;
@@ -34,7 +34,8 @@ pub(super) fn open_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opti
     let Some(member) = etcd::files_of_etcd(data_dir) else {
         return Ok(None);
     };
-    let (database, has_log) = (member.join("snap/db"), has_log_of_etcd(&member, wal_dir));
+    let is_stopped = wal_dir.is_none() && etcd::has_only_log_of_marker(data_dir);
+    let (database, has_log) = (member.join("snap/db"), !is_stopped && has_log_of_etcd(&member, wal_dir));
     // The log can be from before a conversion, after which the operator has emptied `member`.
     if has_log && !etcd::has_files_of_etcd(&member) && etcd::marker_before_revert(data_dir).is_none() {
         return Err(RecoveryError::Refused(format!(
@@ -54,13 +55,16 @@ pub(super) fn open_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opti
 }
 
 /// Under the name `etcd`, returns the files of etcd that this start must convert. If the directory also has a member of metcd, decides which
-/// data is current, and leaves the directory bound only if that is the data of metcd.
+/// data is current, and leaves the directory bound only if that is the data of metcd. Updates `node.data_dir` to its current place.
 ///
 /// # Errors
 /// etcd is running, its files are unusable, or both programs have data that the other lacks.
-pub(crate) fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryError> {
+pub(crate) fn find_data_of_etcd(config: &mut Config) -> Result<Option<Directory>, RecoveryError> {
     let Some(settings) = &config.as_etcd else { return Ok(None) };
+    // `--force-new-cluster` can have returned an unused conversion to etcd.
+    config.node.data_dir = own_directory(&config.node.data_dir, true);
     let found = select_data(config, settings.wal_dir.as_deref())?;
+    config.node.data_dir = own_directory(&config.node.data_dir, true);
     if found.is_some() {
         etcd::create_missing_database(&etcd::member(&config.node.data_dir))?;
     }
@@ -72,7 +76,7 @@ fn select_data(config: &Config, wal_dir: Option<&Path>) -> Result<Option<Directo
     if !DataDir::is_bound(path) {
         return open_files(path, wal_dir);
     }
-    let data_dir = DataDir::open_offline(path)?;
+    let mut data_dir = DataDir::open_offline(path)?;
     let found = open_files(path, wal_dir)?;
     match (data_dir.reverted()?, &found) {
         (None, None) => {
@@ -82,6 +86,7 @@ fn select_data(config: &Config, wal_dir: Option<&Path>) -> Result<Option<Directo
         (Some(reverted), Some(directory)) if is_unchanged(&reverted, directory) => {
             tracing::info!("etcd has not written since `metcd etcd revert`; continuing with the files of metcd");
             data_dir.undo_revert(&reverted)?;
+            data_dir.become_database()?;
             return Ok(None);
         }
         (None, Some(directory)) if !is_restored_snapshot(directory, path)? => {

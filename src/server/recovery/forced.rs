@@ -19,7 +19,7 @@ use super::offline::latest_state;
 /// See [`RecoveryError`].
 pub(crate) fn keep_only_member(
     config: &Config,
-    data_dir: DataDir,
+    mut data_dir: DataDir,
     check: impl FnOnce(&[MemberRecord]) -> Result<(), RecoveryError>,
 ) -> Result<Option<PathBuf>, RecoveryError> {
     let mut next = config.clone();
@@ -32,7 +32,11 @@ pub(crate) fn keep_only_member(
         }
         unchanged => {
             data_dir.give_up_next();
-            unchanged.map(|_| None)
+            unchanged?;
+            if !DataDir::is_bound(data_dir.path()) {
+                data_dir.unseal()?;
+            }
+            Ok(None)
         }
     }
 }
@@ -56,7 +60,6 @@ fn write_next(
         }
         // The files of etcd are the only data, so they are converted again.
         data_dir.discard()?;
-        data_dir.unseal()?;
         return Ok(false);
     }
     if old.recovered_from.is_some() && members.iter().map(|member| member.id).eq([id]) {

@@ -51,7 +51,7 @@ pub struct RevertedCluster {
 /// See [`RecoveryError`]. etcd then still exits on the directory, and the command can be repeated.
 pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<RevertedCluster>, RecoveryError> {
     let path = &config.node.data_dir;
-    let data_dir = DataDir::open_offline(path)?;
+    let mut data_dir = DataDir::open_offline(path)?;
     data_dir.check_marks()?;
     let earlier = data_dir.reverted()?;
     let member = etcd::member(path);
@@ -125,9 +125,12 @@ pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<Reverte
         ))
     })?;
     warnings.extend(quota_warning(database.len(), &marker));
+    let last_index = bootstrap.last_index();
+    // Its scratch files are in the directory, which moves.
+    drop(state);
     data_dir.finish_revert(&Reverted {
         cluster_id,
-        last_index: bootstrap.last_index(),
+        last_index,
         marker,
     })?;
     Ok(Some(RevertedCluster {

@@ -92,16 +92,16 @@ pub fn run(
     Box::pin(run_member(config, store, log, stop))
 }
 
-async fn run_member(config: Config, store: StoreSetting, log: LogHandle, stop: BoxFuture<'static, ()>) -> Result<(), ServerError> {
+async fn run_member(mut config: Config, store: StoreSetting, log: LogHandle, stop: BoxFuture<'static, ()>) -> Result<(), ServerError> {
     spawn(orphans::collect());
     let drain = config.server.drain;
     // An invalid key file is reported before the member joins a cluster.
     backup_destination(&config)?;
     first_admin::read_root_token(&config.auth).map_err(ServerError::Config)?;
-    let mut data_of_etcd = recovery::find_data_of_etcd(&config)?;
+    let mut data_of_etcd = recovery::find_data_of_etcd(&mut config)?;
     if data_of_etcd.is_none() && config.forces_new_cluster() {
         forced::force_new_cluster(&config, store).await?;
-        data_of_etcd = recovery::find_data_of_etcd(&config)?;
+        data_of_etcd = recovery::find_data_of_etcd(&mut config)?;
     }
     datadir::nearby::reject_nested(&config)?;
     let mut data_dir = DataDir::open(&store.before_change(&config)).inspect_err(|error| etcd_lines::not_opened(&config, error))?;
@@ -110,8 +110,8 @@ async fn run_member(config: Config, store: StoreSetting, log: LogHandle, stop: B
     recovery::check_formats(&store.before_change(&config), &data_dir)?;
     free_space::check_witness_disk(&config, data_dir.is_new())?;
     let clients = Clients::listen(&config, data_dir.node_id()).await?;
-    let _address = clients.record_address(&config);
-    let (config, signals) = (Arc::new(config), Arc::new(cluster_check::Signals::default()));
+    let address = clients.record_address(&config);
+    let (mut config, signals) = (Arc::new(config), Arc::new(cluster_check::Signals::default()));
     if config.tls_client.ca.is_some() || config.tls_peer.ca.is_some() {
         spawn(files::watch_trust(config.clone()));
     }
@@ -129,6 +129,14 @@ async fn run_member(config: Config, store: StoreSetting, log: LogHandle, stop: B
     let settled = tokio::select! {
         settled = settle => settled.map(Some),
         () = &mut stop => Ok(None),
+    };
+    // With etcd's command line, the first start moves the directory.
+    let _address = if data_dir.path() == config.node.data_dir {
+        address
+    } else {
+        drop(address);
+        data_dir.path().clone_into(&mut Arc::make_mut(&mut config).node.data_dir);
+        clients.record_address(&config)
     };
     let started = match settled {
         Ok(Some(settled)) => {

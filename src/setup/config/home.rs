@@ -4,18 +4,21 @@
 
 use std::path::{Path, PathBuf};
 
-use metcd_storage::snapshot::files::BELOW_MEMBER;
+use metcd_storage::snapshot::files::{AS_DATABASE, BESIDE_DATABASE, is_below_member};
 
 /// Returns the directory with the files of metcd, for the data directory that the operator has given. Each command follows the layout
-/// that it finds, and `is_as_etcd` decides for a new directory.
+/// that it finds, and `is_as_etcd` decides for a new directory. An earlier result leads to the current place.
 pub fn own_directory(given: &Path, is_as_etcd: bool) -> PathBuf {
+    if is_below_member(given) {
+        return below_member(given_directory(given));
+    }
     let has = |name: &str| given.join(name).exists();
     // An interrupted restore and a directory that has lost its identity must be reported, instead of starting an empty member.
-    if given.ends_with(BELOW_MEMBER) || has("identity.toml") || has("restoring") || (has("boot") && has("wal")) {
+    if has("identity.toml") || has("restoring") || (has("boot") && has("wal")) {
         return given.to_owned();
     }
-    let below = given.join(BELOW_MEMBER);
-    let is_emptied = given.join("member").is_dir() && !has("member/snap/db");
+    let below = below_member(given);
+    let is_emptied = given.join("member").is_dir() && !has(AS_DATABASE);
     // The error for an unreadable `member` must name that path.
     match is_as_etcd || is_emptied || (has("member") && below.try_exists().unwrap_or(true)) {
         true => below,
@@ -23,10 +26,16 @@ pub fn own_directory(given: &Path, is_as_etcd: bool) -> PathBuf {
     }
 }
 
+/// Returns the current place of metcd's files below `member`.
+pub(crate) fn below_member(given: &Path) -> PathBuf {
+    let database = given.join(AS_DATABASE);
+    if database.is_dir() { database } else { given.join(BESIDE_DATABASE) }
+}
+
 /// Reverses [`own_directory`].
 pub fn given_directory(own: &Path) -> &Path {
-    match own.ancestors().nth(Path::new(BELOW_MEMBER).iter().count()) {
-        Some(given) if own.ends_with(BELOW_MEMBER) => given,
+    match own.ancestors().nth(Path::new(AS_DATABASE).iter().count()) {
+        Some(given) if is_below_member(own) => given,
         Some(_) | None => own,
     }
 }

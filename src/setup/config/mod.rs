@@ -43,6 +43,7 @@ pub use backup_url::{Bucket, Provider};
 pub use environment::{DATA_AND_ACCESS, misspelled_variables};
 pub use error::ConfigError;
 pub use filter::parse_filter;
+pub(crate) use home::below_member;
 pub use home::given_directory;
 use home::member_of;
 pub use home::{expand_home, find_home, own_directory};

@@ -6,8 +6,9 @@
 //! ```text
 //! member/
 //! ├─ wal/                          the log of etcd, or a part of the marker (`marker.rs`)
-//! ├─ snap/db                       the database of etcd, which owns the directory. Or the marker: metcd owns the directory
-//! ├─ snap/metcd/                   the data directory of metcd, and:
+//! ├─ snap/db                       the database of etcd, which then owns `member`. Otherwise the data directory of metcd
+//! ├─ snap/metcd/                   that data directory while etcd can own `member` (`place.rs`). In both places, it also has:
+//!    ├─ member.marker              the settings for a return to etcd
 //!    ├─ member.converting/         etcd's database, until the converted cluster has committed an entry. Its other files stay in place
 //!    ├─ member.outdated/           etcd's files, while they are collected
 //!    ├─ member.before-metcd-1/     etcd's files, until the operator deletes them
@@ -16,7 +17,7 @@
 //! ```
 //!
 //! *Invariants*
-//! - One rename of `snap/db` changes the owner. etcd never finds both its database and its log missing, and so creates no empty cluster.
+//! - One rename or exchange of `snap/db` changes the owner. etcd never finds both its database and its log missing, and so creates no empty cluster.
 //! - The marker is durable before Raft runs. An unbound directory has acknowledged nothing, so it can always return to etcd.
 //! - metcd never changes or deletes the files that etcd has written.
 
@@ -30,10 +31,11 @@ use serde::{Deserialize, Serialize};
 use super::identity::{BOOT_NAME, IDENTITY_NAME, hex_always, read_toml, write_toml};
 pub use super::marker::Marker;
 use metcd_storage::disk;
-use metcd_storage::snapshot::files::BELOW_MEMBER;
+use metcd_storage::snapshot::etcd::is_etcd_file;
 
 use super::marker::{self, DATABASE};
-use super::replace::remove_tree;
+use super::place::Places;
+use super::replace::{names_in, remove_tree};
 use super::unbound::remove_durably;
 use super::{DataDir, DataDirError};
 use crate::config::given_directory;
@@ -87,13 +89,19 @@ pub fn is_owned_by_etcd(data_dir: &Path) -> bool {
         return false;
     }
     // etcd rebuilds a missing database from its log. If metcd has created `member`, a log in a --wal-dir is from an earlier member.
-    let is_from_etcd = !given_directory(data_dir).join(BELOW_MEMBER).exists() || data_dir.join(REVERTED_NAME).exists();
+    let is_from_etcd = !Places::of(data_dir).beside.exists() || data_dir.join(REVERTED_NAME).exists();
     is_from_etcd || has_other_files_of_etcd(&member)
 }
 
 /// Whether `member` has a database, a log or a snapshot of etcd.
 pub fn has_files_of_etcd(member: &Path) -> bool {
     has_database_of_etcd(member) || has_other_files_of_etcd(member)
+}
+
+/// Whether a member of metcd still has its marker as the only log. etcd creates a missing database before it exits on that log.
+pub fn has_only_log_of_marker(data_dir: &Path) -> bool {
+    let member = member(data_dir);
+    DataDir::is_bound(data_dir) && marker::has_log(&member) && !has_other_files_of_etcd(&member)
 }
 
 /// Creates a missing database as an empty file, which has the same meaning for etcd. The directory then stays with etcd although metcd
@@ -123,8 +131,15 @@ pub(super) fn is_reverted(data_dir: &Path) -> bool {
 }
 
 /// Rejects a marker without its data, for example a copy of `member` from a release before 0.9.0. The member must not start empty.
+///
+/// Also rejects the result of `cp SNAPSHOT member/snap/db`, which succeeds without restoring anything.
 pub fn check_marker(data_dir: &Path) -> Result<(), DataDirError> {
     let member = member(data_dir);
+    let database = member.join(DATABASE);
+    let mut inside = names_in(&database).into_iter().flatten().map(|name| database.join(name));
+    if let Some(copy) = inside.find(|path| path.is_file() && is_etcd_file(path)) {
+        return Err(DataDirError::DatabaseInside(copy.display().to_string()));
+    }
     let lacks = |name| data_dir.join(name).try_exists().is_ok_and(|exists| !exists);
     match marker::exists(&member) && lacks(IDENTITY_NAME) && lacks(BOOT_NAME) {
         true => Err(DataDirError::MarkerWithoutData(member.display().to_string())),
@@ -210,11 +225,11 @@ impl DataDir {
         action(&path).map_err(|source| DataDirError::io(&path, source))
     }
 
-    /// Replaces the database of etcd with the marker. [`unseal`](Self::unseal) reverses this.
+    /// Replaces the database of etcd with this directory, which changes its [`path`](Self::path). [`unseal`](Self::unseal) reverses this.
     ///
     /// # Errors
     /// The files cannot be written or renamed.
-    pub fn seal_for_conversion(&self, marker: &Marker) -> Result<(), DataDirError> {
+    pub fn seal_for_conversion(&mut self, marker: &Marker) -> Result<(), DataDirError> {
         let member = member(&self.path);
         self.at(CONVERTING_NAME, |converting| {
             let (database, moved) = (member.join(DATABASE), converting.join(DATABASE));
@@ -225,24 +240,55 @@ impl DataDir {
                 Err(_) => disk::move_durably(&database, &moved),
             }
         })?;
-        marker::write_database(&member, Some(marker))
+        self.move_in(Some(marker))
     }
 
-    /// Writes or updates the marker. Files of etcd, which must be outdated or without data, are kept under another name.
+    /// Writes or updates the marker, which can change the [`path`](Self::path). Files of etcd, which must be outdated or without data, are
+    /// kept under another name.
     ///
     /// # Errors
     /// The marker cannot be written.
-    pub fn seal(&self, marker: &Marker) -> Result<(), DataDirError> {
+    pub fn seal(&mut self, marker: &Marker) -> Result<(), DataDirError> {
         self.seal_database(marker)?;
-        if is_converting(&self.path) {
-            return Ok(());
-        }
-        match complete_marker(&self.path) {
-            Ok(None) => {}
-            Ok(Some(kept)) => tracing::info!(kept = %kept.display(), "moved outdated files of etcd, which can be deleted"),
-            Err(error) => tracing::warn!(%error, "cannot move the outdated files of etcd; the next start tries again"),
+        self.become_database()
+    }
+
+    /// Puts this directory in the place of a marker, which changes its [`path`](Self::path). Idempotent.
+    ///
+    /// # Errors
+    /// The directory cannot be renamed.
+    pub fn become_database(&mut self) -> Result<(), DataDirError> {
+        // The log is first, because it stops etcd if a crash leaves no database.
+        let completed = (!is_converting(&self.path)).then(|| complete_marker(&self.path));
+        self.move_in(Marker::read(&member(&self.path)).as_ref())?;
+        match completed {
+            None | Some(Ok(None)) => {}
+            Some(Ok(Some(kept))) => {
+                let kept = self.path.join(kept.file_name().unwrap_or_default());
+                tracing::info!(kept = %kept.display(), "moved outdated files of etcd, which can be deleted");
+            }
+            Some(Err(error)) => tracing::warn!(%error, "cannot move the outdated files of etcd; the next start tries again"),
         }
         Ok(())
+    }
+
+    /// Completes a return to etcd that a crash has interrupted between its two renames.
+    pub(super) fn install_successor(&self) -> Result<(), DataDirError> {
+        let places = Places::of(&self.path);
+        self.at(OUTDATED_NAME, |outdated| {
+            if places.database.is_dir() {
+                return places.remove_leftovers();
+            }
+            // The file is a second link to the original database, which `unseal` returns.
+            if is_converting(&self.path) {
+                return fs::remove_file(&places.successor);
+            }
+            // etcd creates an empty database before it exits on the log of a revert.
+            if places.database.exists() {
+                move_file(DATABASE.as_ref(), &member(&self.path), outdated)?;
+            }
+            disk::move_durably(&places.successor, &places.database)
+        })
     }
 
     fn seal_database(&self, marker: &Marker) -> Result<(), DataDirError> {
@@ -256,12 +302,20 @@ impl DataDir {
         }
     }
 
-    /// Returns an unbound directory to its state before [`seal_for_conversion`](Self::seal_for_conversion). Idempotent.
+    /// Returns an unbound directory to its state and its path before [`seal_for_conversion`](Self::seal_for_conversion). Idempotent.
     ///
     /// # Errors
     /// The files cannot be renamed.
-    pub fn unseal(&self) -> Result<(), DataDirError> {
+    pub fn unseal(&mut self) -> Result<(), DataDirError> {
         let member = member(&self.path);
+        if is_converting(&self.path) && member.join(DATABASE).is_dir() {
+            let original = self.path.join(CONVERTING_NAME).join(DATABASE);
+            self.move_out(|successor| {
+                // Without hard links, the database follows below.
+                let _ = fs::hard_link(original, successor);
+                Ok(())
+            })?;
+        }
         let inode = |member: &Path| member.join(DATABASE).metadata().map(|file| (file.dev(), file.ino())).ok();
         self.at(CONVERTING_NAME, |converting| {
             if is_converting(&self.path) {
@@ -291,19 +345,27 @@ impl DataDir {
         })
     }
 
-    /// Replaces the marker with the files of [`begin_revert`](Self::begin_revert). They and the log must be complete and durable.
+    /// Replaces the marker with the files of [`begin_revert`](Self::begin_revert), which can change the [`path`](Self::path). They and the
+    /// log must be complete and durable.
     ///
     /// # Errors
     /// The files cannot be written or renamed.
-    pub fn finish_revert(&self, reverted: &Reverted) -> Result<(), DataDirError> {
+    pub fn finish_revert(&mut self, reverted: &Reverted) -> Result<(), DataDirError> {
         write_toml(&self.path.join(REVERTED_NAME), reverted)?;
+        let (member, owner) = (member(&self.path), self.at(IDENTITY_NAME, Path::metadata)?);
         self.at(REVERTING_NAME, |reverting| {
-            disk::give_to(&self.path.metadata()?, &self.path.canonicalize()?)?;
-            for file in other_files_of_etcd(reverting)?.into_iter().chain([DATABASE.into()]) {
-                move_file(&file, reverting, &member(&self.path))?;
-            }
-            remove_tree(reverting)
-        })
+            disk::give_to(&owner, &self.path.canonicalize()?)?;
+            let files = other_files_of_etcd(reverting)?;
+            files.iter().try_for_each(|file| move_file(file, reverting, &member))
+        })?;
+        if member.join(DATABASE).is_dir() {
+            let database = self.path.join(REVERTING_NAME).join(DATABASE);
+            // A move to another file system creates a new file.
+            self.move_out(|successor| disk::move_durably(&database, successor).and_then(|()| disk::give_to(&owner, successor)))?;
+        } else {
+            self.at(REVERTING_NAME, |reverting| move_file(DATABASE.as_ref(), reverting, &member))?;
+        }
+        self.at(REVERTING_NAME, remove_tree)
     }
 
     /// Returns the record of [`finish_revert`](Self::finish_revert), unless metcd has taken the directory again.

@@ -20,7 +20,7 @@
 //! ├─ before-recovery-1/  content before a recovery or a repair (`replace.rs`, `copies.rs`)
 //! ```
 //!
-//! With etcd's command line, this directory is `member/snap/metcd` in the `--data-dir` (`etcd.rs`, `relocate.rs`).
+//! With etcd's command line, this directory is `member/snap/db` in the `--data-dir` (`etcd.rs`, `place.rs`, `relocate.rs`).
 //!
 //! *Invariants*
 //! - At most one process opens a directory.
@@ -40,6 +40,7 @@ mod marker;
 pub mod names;
 pub mod nearby;
 pub mod origin;
+mod place;
 pub mod relocate;
 mod replace;
 pub mod reserve;
@@ -102,21 +103,30 @@ pub enum DataDirError {
     OfEtcd(String),
     /// `member` stops etcd, but metcd has no files there.
     #[error(
-        "{0} has only the placeholders of metcd, without its data in snap/metcd: put a complete copy back. Releases before 0.9.0 kept \
+        "{0} has only the placeholders of metcd, without its data in snap/db: put a complete copy back. Releases before 0.9.0 kept \
          the data next to `member`, so a copy from them needs the entire data directory. For an empty member, delete or empty `member`"
     )]
     MarkerWithoutData(String),
+    /// A copy that should replace `snap/db` has gone into that directory.
+    #[error(
+        "{0} is a file of etcd, and has not replaced the data of metcd in the directory around it. To keep that data, move the file \
+         away. To restore the file, move it and `member` away, and run `etcdutl snapshot restore`"
+    )]
+    DatabaseInside(String),
+    /// Both places below `member` have a member.
+    #[error("{0} contains two members of metcd, in `db` and in `metcd`: move one of these directories away")]
+    BothPlaces(String),
     /// The move below `member` has failed.
     #[error(
-        "cannot move the files of metcd in {path} to member/snap/metcd: {source}. No data is lost: make `member` writable, provide \
+        "cannot move the files of metcd in {path} below `member`: {source}. No data is lost: make `member` writable, provide \
          disk space there, and repeat the command"
     )]
     Move { path: String, source: io::Error },
     /// The move below `member` was interrupted.
-    #[error("the move of the files in {0} to member/snap/metcd is incomplete: start the member with etcd's flags, which completes it")]
+    #[error("the move of the files in {0} below `member` is incomplete: start the member with etcd's flags, which completes it")]
     PartlyMoved(String),
     /// Both layouts have a member.
-    #[error("{0} contains two members of metcd, one at the top and one in member/snap/metcd: move either `member` or all other files away")]
+    #[error("{0} contains two members of metcd, one at the top and one below `member`: move either `member` or all other files away")]
     TwoMembers(String),
     /// An offline command was given a directory without an identity.
     #[error("{0} is not the data directory of a member: it has no identity.toml. Specify the --data-dir of `metcd serve`")]
@@ -207,6 +217,7 @@ impl DataDir {
         let path = &config.node.data_dir;
         let io_error = |source| DataDirError::io(path, source);
         relocate::reject_split(path)?;
+        place::reject_both(path)?;
         let has_files_of_etcd = etcd::has_files_of_etcd(&etcd::member(path)) || etcd::is_converting(path);
         let is_etcds = etcd::is_reverted(path) || (!Self::is_bound(path) && has_files_of_etcd);
         if is_etcds && config.as_etcd.is_none() {
@@ -255,6 +266,7 @@ impl DataDir {
     /// As [`open`](Self::open), or [`DataDirError::NoMembers`] if the directory has no identity.
     pub fn open_offline(path: &Path) -> Result<Self, DataDirError> {
         relocate::reject_split(path)?;
+        place::reject_both(path)?;
         Self::lock_offline(path)
     }
 

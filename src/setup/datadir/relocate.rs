@@ -1,5 +1,5 @@
 //! Moves a data directory below its own `member`, once. Its files are at the top if a release before 0.9.0 has written them, or
-//! `metcd serve`, or a restore.
+//! `metcd serve`, or a restore. They move to `member/snap/metcd`, where 0.9.0 has them, and that directory becomes `snap/db` (`place.rs`).
 //!
 //! *Invariants*
 //! - Each step is durable before the next one, and a repetition skips it. `identity.toml` moves last, so it marks an incomplete move.
@@ -12,25 +12,34 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use metcd_storage::disk::{self, Exchanger};
-use metcd_storage::snapshot::files::{BELOW_MEMBER, SUFFIX_IN_MEMBER};
+use metcd_storage::snapshot::files::SUFFIX_IN_MEMBER;
 
 use super::etcd::{self, CONVERTING_NAME, Marker, REVERTING_NAME};
 use super::identity::{BOOT_NAME, IDENTITY_NAME};
+use super::place::{self, Places, TRIAL_NAME};
 use super::replace::{is_mounted, names_in, remove_tree};
 use super::unbound::remove_durably;
 use super::{DataDir, DataDirError, Identity, LOCK_NAME, SNAPSHOTS_NAME, copies, marker, names, reserve};
-use crate::config::{given_directory, own_directory};
+use crate::config::{below_member, given_directory, own_directory};
 
 /// With this file, releases before 0.9.0 took a missing marker as a request to empty the member.
 pub(super) const SEALED_NAME: &str = "member.sealed";
 const SCRATCH_NAME: &str = "member.scratch";
-const TRIAL_NAME: &str = "member.exchange-trial";
 /// Files of other programs that an earlier release has found in its marker.
 const OTHER_FILES_PREFIX: &str = "member.other-files-";
 
 /// Whether [`prepare`] would begin a move, after which earlier releases need the commands of a rollback.
 pub fn would_begin(given: &Path) -> bool {
-    is_at_the_top(given) && !given.join(BELOW_MEMBER).exists()
+    would_leave_the_top(given) || is_beside_marker(&own_directory(given, true))
+}
+
+fn would_leave_the_top(given: &Path) -> bool {
+    is_at_the_top(given) && !below_member(given).exists()
+}
+
+/// Whether metcd owns `member`, but its directory is not the database yet.
+fn is_beside_marker(path: &Path) -> bool {
+    *path == Places::of(path).beside && marker::exists(&etcd::member(path)) && DataDir::is_bound(path)
 }
 
 fn is_at_the_top(given: &Path) -> bool {
@@ -42,18 +51,38 @@ fn is_at_the_top(given: &Path) -> bool {
 /// # Errors
 /// See [`DataDirError`]. After a failed move, a repetition continues it.
 pub fn prepare(given: &Path) -> Result<Vec<String>, DataDirError> {
-    let warnings = if is_at_the_top(given) { relocate(given)? } else { Vec::new() };
+    let was_at_the_top = is_at_the_top(given);
+    let mut warnings = if was_at_the_top { relocate(given)? } else { Vec::new() };
     let path = own_directory(given, true);
     etcd::check_marker(&path)?;
-    if etcd::is_converting(&path) && !DataDir::is_bound(&path) {
+    if Places::of(&path).successor.exists() {
+        DataDir::open_offline(&path)?.install_successor()?;
+    }
+    let is_beside = is_beside_marker(&path);
+    if is_beside {
+        let mut data_dir = DataDir::open_offline(&path)?;
+        let io_error = |source| DataDirError::io(&path, source);
+        let owner = path.join(IDENTITY_NAME).metadata().map_err(io_error)?;
+        data_dir.become_database()?;
+        give_member(&owner, given).map_err(io_error)?;
+    } else if etcd::is_converting(&path) && !DataDir::is_bound(&path) {
         DataDir::open_offline(&path)?.unseal()?;
     }
+    let path = own_directory(given, true);
+    if was_at_the_top || is_beside {
+        warnings.push(format!("moved the files of metcd to {}", path.display()));
+    }
+    warnings.extend(place::warning(&path));
     Ok(warnings)
+}
+
+fn give_member(owner: &fs::Metadata, given: &Path) -> io::Result<()> {
+    disk::give_to(owner, &etcd::member(given).canonicalize()?)
 }
 
 /// Fails for a directory that also has files below `member`.
 pub(super) fn reject_split(path: &Path) -> Result<(), DataDirError> {
-    let below = path.join(BELOW_MEMBER);
+    let below = below_member(path);
     if !below.exists() || !is_at_the_top(path) {
         return Ok(());
     }
@@ -71,7 +100,7 @@ fn relocate(given: &Path) -> Result<Vec<String>, DataDirError> {
         path: given.display().to_string(),
         source,
     };
-    let below = given.join(BELOW_MEMBER);
+    let below = below_member(given);
     // After alternating starts of two releases, both places can have a member that has never had a cluster.
     let is_unused = |path: &Path| !DataDir::is_bound(path) && !etcd::is_converting(path);
     let mut data_dir = match reject_split(given) {
@@ -84,8 +113,7 @@ fn relocate(given: &Path) -> Result<Vec<String>, DataDirError> {
         Err(error) => return Err(error),
     };
     let owner = given.join(IDENTITY_NAME).metadata().map_err(io_error)?;
-    let give_member = || etcd::member(given).canonicalize().and_then(|member| disk::give_to(&owner, &member));
-    if would_begin(given) {
+    if would_leave_the_top(given) {
         check_destination(given).map_err(io_error)?;
         if is_erased(given) {
             replace_with_empty(data_dir)?;
@@ -94,19 +122,21 @@ fn relocate(given: &Path) -> Result<Vec<String>, DataDirError> {
     }
     remove_durably(given, SEALED_NAME).map_err(io_error)?;
     replace_marker(given)?;
+    // An unused member can have left the place of the database.
+    let below = below_member(given);
     disk::create_dir_durably(&below).map_err(io_error)?;
     // This lock also holds while the other one is deleted.
     let _lock = super::lock(&below)?;
-    give_member().map_err(io_error)?;
+    give_member(&owner, given).map_err(io_error)?;
     let warnings = move_entries(given, &below).map_err(io_error)?;
-    give_member().map_err(io_error)?;
+    give_member(&owner, given).map_err(io_error)?;
     drop(data_dir);
     Ok(warnings)
 }
 
 /// Fails before the first change if `member` leads to a file system that is missing or too small.
 fn check_destination(given: &Path) -> io::Result<()> {
-    let below = given.join(BELOW_MEMBER);
+    let below = below_member(given);
     let existing = below.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(given);
     if existing.metadata()?.dev() == given.metadata()?.dev() {
         return Ok(());
@@ -225,7 +255,7 @@ fn return_all_but_the_database(converting: &Path, member: &Path) -> io::Result<(
 
 /// Returns the entries to move, except for the identity.
 fn entries(given: &Path) -> io::Result<Vec<String>> {
-    let below = given.join(BELOW_MEMBER);
+    let below = below_member(given);
     let is_of_metcd = |name: &String| {
         if names::PARTS.contains(&name.as_str()) {
             return [given, &below]
@@ -235,7 +265,9 @@ fn entries(given: &Path) -> io::Result<Vec<String>> {
         let is_copy = [copies::PREFIX, etcd::KEPT_PREFIX, OTHER_FILES_PREFIX]
             .iter()
             .any(|prefix| name.strip_prefix(prefix).is_some_and(|number| number.parse::<u32>().is_ok()));
-        is_copy || [CONVERTING_NAME, etcd::OUTDATED_NAME].contains(&name.as_str()) || (names::is_own(name) && name != IDENTITY_NAME)
+        is_copy
+            || [CONVERTING_NAME, etcd::OUTDATED_NAME, marker::INSIDE_NAME].contains(&name.as_str())
+            || (names::is_own(name) && name != IDENTITY_NAME)
     };
     let mut names = Vec::from_iter(names_in(given)?.into_iter().filter(is_of_metcd));
     names.sort_by_key(|name| name != BOOT_NAME);
@@ -248,7 +280,7 @@ fn is_elsewhere(path: &Path) -> io::Result<bool> {
 }
 
 fn move_entries(given: &Path, below: &Path) -> io::Result<Vec<String>> {
-    let mut warnings = vec![format!("moved the files of metcd to {}", below.display())];
+    let mut warnings = Vec::new();
     for name in entries(given)? {
         let (from, to) = (std::path::absolute(given.join(&name))?, below.join(&name));
         if !is_elsewhere(&from)? {
@@ -262,8 +294,7 @@ fn move_entries(given: &Path, below: &Path) -> io::Result<Vec<String>> {
             remove_durably(given, &name)?;
         }
         warnings.push(format!(
-            "{} is a link to {}: like a --wal-dir of etcd, include that directory if you save or replace `member`",
-            to.display(),
+            "{name} in the files of metcd is a link to {}: like a --wal-dir of etcd, include that directory if you save or replace `member`",
             target.display()
         ));
     }

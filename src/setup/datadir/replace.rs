@@ -133,7 +133,7 @@ pub(super) fn names_in(dir: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Returns a mount point among the entries that must be moved.
-fn mount_point_in(dir: &Path) -> io::Result<Option<PathBuf>> {
+pub(super) fn mount_point_in(dir: &Path) -> io::Result<Option<PathBuf>> {
     for name in names_in(dir)?.iter().filter(|name| names::is_own(name)) {
         let path = names::locate(dir, name);
         if is_mounted(&path)? {

@@ -6,18 +6,25 @@ use std::{fs, io};
 
 use crate::disk::{parent_of, remove_gradually, sync_dir, write_atomically};
 
-/// The place of metcd's files in a data directory of etcd's command line. `metcd_setup::datadir::etcd` has the reasons.
-pub const BELOW_MEMBER: &str = "member/snap/metcd";
+/// The place of metcd's files in a data directory of etcd's command line. `src/setup/datadir/place.rs` has the reasons.
+pub const AS_DATABASE: &str = "member/snap/db";
+/// Their place while etcd can own the directory, and in 0.9.0.
+pub const BESIDE_DATABASE: &str = "member/snap/metcd";
 /// The suffix of snapshots there. Cleanup jobs delete `*.snap`, because etcd does not need these files, but a store in memory does.
 pub const SUFFIX_IN_MEMBER: &str = "state";
 const SUFFIX: &str = "snap";
 const INSTALLED: &str = "installed";
 
+/// Whether a path is one of the places below `member`.
+pub fn is_below_member(path: &Path) -> bool {
+    path.ends_with(AS_DATABASE) || path.ends_with(BESIDE_DATABASE)
+}
+
 /// Returns the path of the snapshot at an applied index.
 pub fn path_of(dir: &Path, index: u64) -> PathBuf {
     let path = dir.join(format!("{index:020}.{SUFFIX}"));
     let other = path.with_extension(SUFFIX_IN_MEMBER);
-    let is_in_member = dir.ancestors().any(|ancestor| ancestor.ends_with(BELOW_MEMBER));
+    let is_in_member = dir.ancestors().any(is_below_member);
     if other.exists() || (is_in_member && !path.exists()) {
         other
     } else {

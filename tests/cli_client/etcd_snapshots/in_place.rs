@@ -163,7 +163,7 @@ impl Member {
 
     /// Returns the path of a file of metcd.
     fn own(&self, name: &str) -> PathBuf {
-        self.dir.join("member/snap/metcd").join(name)
+        metcd_setup::config::own_directory(&self.dir, true).join(name)
     }
 
     fn is_owned_by_etcd(&self) -> bool {
@@ -484,13 +484,15 @@ fn a_kill_at_each_change_of_the_owner_loses_no_write() {
     let (mut a, saved) = (Member::new(root.path(), "a"), root.path().join("saved"));
     a.start(Etcd).put("first");
     a.kill();
-    // Both directions sync after each step. Without hard links, a conversion renames the database.
+    let (database, trial) = (a.dir.join("member/snap/db"), a.dir.join("member/snap/member.exchange-trial/one"));
+    // Both directions sync after each step. Without hard links, a conversion renames the database. Without an exchange, each needs two steps.
     for (arguments, fault) in [
         (&["etcd"][..], "-einject=linkat:error=EPERM"),
         (&["etcd"][..], "-etrace=fsync"),
         (&["etcd", "revert"][..], "-etrace=fsync"),
+        (&["etcd", "revert"][..], "-einject=renameat2:error=EINVAL"),
     ] {
-        if arguments.len() > 1 {
+        if arguments.len() > 1 && a.is_owned_by_etcd() {
             a.start(Metcd).reports("the conversion is complete");
             a.kill();
         }
@@ -501,20 +503,24 @@ fn a_kill_at_each_change_of_the_owner_loses_no_write() {
                 copy(&saved, &a.dir);
                 let mut strace = program("strace");
                 strace.args(["-f", "-o/dev/null", fault, &format!("-einject=fsync:signal=KILL:when={number}")]);
-                strace
-                    .arg("-P")
-                    .arg(a.dir.join(path))
-                    .arg("-P")
-                    .arg(a.own("member.converting/snap/db"));
+                for traced in [a.dir.join(path), a.own("member.converting/snap/db"), trial.clone()] {
+                    strace.arg("-P").arg(traced);
+                }
                 if !is_killed(&mut a, strace.arg(metcd_path()).args(arguments), arguments.len() > 1) {
                     break;
                 }
                 let step = format!("{arguments:?} {fault} {path} {number}");
                 owners.push(a.is_owned_by_etcd());
+                assert!(
+                    a.is_owned_by_etcd() || !database.is_file(),
+                    "{step}: a copy of the database has no data"
+                );
                 // Each program can be the next one. etcd has all keys, or exits.
                 let killed = root.path().join("killed");
                 copy(&a.dir, &killed);
-                if a.is_owned_by_etcd() || !a.dir.join("member/snap/db").exists() {
+                if arguments.len() > 1 && !database.exists() {
+                    a.start(Etcd).exits("snapshot");
+                } else if a.is_owned_by_etcd() || !database.exists() {
                     assert_eq!(a.start(Etcd).keys(), "first", "{step}");
                 } else {
                     a.start(Etcd).exits("member");
@@ -737,6 +743,20 @@ fn interrupted_transfer(root: &Path) -> [Member; 3] {
 }
 
 #[test]
+fn force_new_cluster_during_the_transfer_converts_the_original_files() {
+    if !has_etcd("--force-new-cluster after an interrupted transfer") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let [mut a, mut b, _c] = interrupted_transfer(root.path());
+    kill([&mut a, &mut b]);
+    assert!(b.dir.join("member/snap/db").is_dir());
+    metcd_setup::datadir::unbound::empty(&b.own("snapshots")).unwrap();
+    b.flags.push("--force-new-cluster".to_owned());
+    assert_eq!(b.start(Metcd).keys(), "first");
+}
+
+#[test]
 fn a_revert_during_the_transfer_returns_the_original_files() {
     if !has_etcd("an interrupted transfer") {
         return;
@@ -905,7 +925,7 @@ fn check_and_start_accept_the_databases_on_which_etcd_runs() {
     a.check(1, "the log does not have all writes");
     a.start(Metcd).exits("the log does not have all writes");
 
-    shell("rm -r a; mv converted a; cp -a original/member a; cp -a a both");
+    shell("rm -r a; mv converted a; mv a/member/snap/db a/member/snap/metcd; cp -a original/member a; cp -a a both");
     a.check(1, "contains a member of metcd");
     a.start(Metcd).exits("contains a member of metcd");
     shell("mkdir away; mv a/member/snap/db a/member/wal away");

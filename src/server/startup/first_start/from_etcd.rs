@@ -8,6 +8,7 @@ use metcd_setup::config::Config;
 use metcd_setup::datadir::DataDir;
 use metcd_setup::datadir::etcd::Marker;
 use metcd_setup::datadir::origin::{Founding, Origin};
+use metcd_storage::disk::parent_of;
 use metcd_storage::snapshot::etcd::{Comparison, Digests, Directory};
 use tokio::sync::oneshot;
 
@@ -49,7 +50,7 @@ fn read_content(directory: Arc<Directory>, scratch: PathBuf) -> oneshot::Receive
 
 impl EtcdData {
     /// Checks that this member can take over the files, and leaves etcd as their owner.
-    pub(super) async fn new(config: &Config, data_dir: &DataDir, directory: Directory) -> Result<EtcdData, ServerError> {
+    pub(super) async fn new(config: &Config, data_dir: &mut DataDir, directory: Directory) -> Result<EtcdData, ServerError> {
         data_dir.unseal()?;
         let path = data_dir.path().to_owned();
         let id = directory.member_id;
@@ -68,7 +69,8 @@ impl EtcdData {
         };
         let mut reading = None;
         if voters.len() > 1 && voters.contains(&id) {
-            reading = Some(read_content(directory.clone(), path.clone()));
+            // The data directory moves if this member joins a peer before the end of the read.
+            reading = Some(read_content(directory.clone(), parent_of(&path).to_owned()));
         }
         let files = directory.clone();
         let log = EtcdLog {

@@ -37,6 +37,12 @@ impl EtcdFile {
     /// See [`EtcdFileError`].
     pub fn open(path: &Path) -> Result<EtcdFile, EtcdFileError> {
         let database = database_in(path);
+        if database.is_dir() {
+            return Err(EtcdFileError::Unsupported(format!(
+                "{} is a directory with the files of metcd, and no database of etcd: start the member, and run `metcd snapshot save`",
+                database.display()
+            )));
+        }
         let Some(member) = member_with_log(path, &database)? else {
             return EtcdFile::open_file(&database);
         };

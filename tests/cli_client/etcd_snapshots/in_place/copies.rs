@@ -55,7 +55,12 @@ fn the_copy_from_before_a_restore_outlasts_further_restores_and_repairs() {
     for _ in 0..2 {
         a.put("new");
         a.reports("the conversion is complete");
-        assert_eq!(a.shell("cp -a ../restored/member .").start(Metcd).keys(), "old");
+        assert_eq!(
+            a.shell("mv member/snap/db member/snap/metcd; cp -a ../restored/member .")
+                .start(Metcd)
+                .keys(),
+            "old"
+        );
     }
     for _ in 0..2 {
         repair(&mut a);

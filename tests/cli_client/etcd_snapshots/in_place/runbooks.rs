@@ -22,7 +22,8 @@ fn whatever_happens_to_member_happens_to_the_data() {
     a.start(Metcd).put("old");
     a.shell("cp -a member ../saved");
     for (script, keys) in [
-        ("rm member/snap/db", "new old"),
+        ("rm member/snap/db || true", "new old"),
+        ("rm -r member/snap/db; cp -a ../saved/snap/db member/snap", "old"),
         ("rm -r member/wal", "new old"),
         ("find member -name '*.snap' -delete", "new old"),
         ("rm -r member; test -z \"$(ls -A)\"", ""),
@@ -33,17 +34,51 @@ fn whatever_happens_to_member_happens_to_the_data() {
         ("mv member ../elsewhere; ln -s ../elsewhere member", "new old"),
     ] {
         a.shell("rm -r member; cp -a ../saved member").start(Metcd).put("new");
-        a.shell(&format!("test -f member/snap/db; ls member/wal/*.wal; {script}"));
+        a.shell(&format!("test \"$(ls member/snap)\" = db; ls member/wal/*.wal; {script}"));
         assert_eq!(a.start(Metcd).keys(), keys, "{script}");
-        a.shell("test \"$(ls -A)\" = member; ! ls member/snap/metcd/before-recovery-1");
+        a.shell("test \"$(ls -A)\" = member; ! ls member/snap/db/before-recovery-1");
     }
 
     // etcd does not start empty without its `snap` either.
     a.shell("mv member/snap ..").check(1, "only the placeholders");
     a.start(Metcd).exits("only the placeholders");
     assert_eq!(a.shell("mv ../snap member").start(Metcd).keys(), "new old");
-    a.shell("rm -r member/snap/metcd/*").start(Metcd).exits("only the placeholders");
+    for script in ["rm -r member/snap/db/*", "rmdir member/snap/db"] {
+        a.shell(script).start(Metcd).exits("only the placeholders");
+    }
     assert_eq!(a.shell("rm -r member/snap; rm -r member/*").start(Metcd).keys(), "");
+}
+
+#[test]
+fn a_copy_of_the_database_has_the_data_or_fails() {
+    for first in [Metcd, Etcd] {
+        if first == Etcd && !has_etcd("a copy of the database after a conversion") {
+            return;
+        }
+        let root = tempfile::tempdir().unwrap();
+        let mut a = Member::new(root.path(), "a");
+        a.start(first).put("first");
+        a.start(Metcd).put("second");
+        for command in ["cp member/snap/db ../plain", "cat member/snap/db >../plain"] {
+            a.shell(&format!("if {command}; then exit 1; fi"));
+        }
+        run(metcd().args(["snapshot", "status"]).arg(&a.dir), b"").reports(1, &["no database of etcd"]);
+        a.shell("cp -r member/snap/db ../saved; rm -r member; mkdir -p member/snap; mv ../saved member/snap/db");
+        assert_eq!(a.start(Metcd).keys(), "first second");
+
+        // After a revert, the copy is a database of etcd. A start of metcd takes its place again.
+        a.revert(&[]).shell("cp member/snap/db ../plain");
+        let status = succeeds(metcd().args(["snapshot", "status", "-o", "json"]).arg(root.path().join("plain")));
+        assert_contains(&status.text(), &["\"keys\":2"]);
+        assert_eq!(a.start(Metcd).keys(), "first second");
+
+        // A copy in the other direction goes into the directory.
+        a.shell("cp ../plain member/snap/db").check(1, "has not replaced the data");
+        a.start(Metcd).exits("has not replaced the data");
+        a.shell("rm member/snap/db/plain; cp -a member/snap/db member/snap/metcd");
+        a.start(Metcd).exits("two members of metcd");
+        assert_eq!(a.shell("rm -r member/snap/metcd").start(Metcd).keys(), "first second");
+    }
 }
 
 #[test]
@@ -71,8 +106,11 @@ fn a_restored_member_and_the_saved_one_can_be_swapped() {
     assert_eq!(a.start(Metcd).keys(), "old");
     assert_eq!(a.shell("rm -r member; mv ../saved member").start(Metcd).keys(), "new old");
 
-    // A restore that only overwrites the files of etcd leaves a copy of the newer data.
-    assert_eq!(a.shell("cp -a ../restored/. member").start(Metcd).keys(), "old");
+    // A restore that only overwrites the files of etcd fails, or after a revert leaves a copy of the newer data.
+    assert_eq!(a.shell("! cp -a ../restored/. member").start(Metcd).keys(), "new old");
+    a.revert(&[])
+        .shell("rm -r member/wal member/snap/*.snap; cp -a ../restored/. member");
+    assert_eq!(a.start(Metcd).keys(), "old");
     assert!(a.own("before-recovery-1/identity.toml").exists());
 }
 
@@ -137,7 +175,9 @@ fn the_commands_of_metcd_find_the_files_below_member() {
     succeeds(local().args(["snapshot", "save"]).arg(&snapshot));
     a.put("second");
     a.kill();
-    succeeds(metcd().args(["wal", "verify"]).arg(&dir));
+    for path in ["", "member/snap/db", "member/snap/metcd"] {
+        succeeds(metcd().args(["wal", "verify"]).arg(dir.join(path)));
+    }
     let restore = || {
         run(
             metcd().args(["snapshot", "restore"]).arg(&snapshot).arg("--data-dir").arg(&dir),

@@ -21,6 +21,10 @@ test "$(old get a)" = 1
 old watch a --from-revision 2 --count 2 | grep a
 echo '{"then":[{"put":{"key":"b","value":"1"}}]}' | old txn
 old del b
+if has sync; then
+    mkdir files; echo 1 >files/c; old sync files --prefix synced/; test "$(old get synced/c)" = 1
+    old revert "$(old get synced/c -o json | sed -nE 's/.*"mod_revision": *([0-9]+).*/\1/p')"; test -z "$(old ls synced/)"
+fi
 lease=$(old lease grant 10m)
 old put leased 1 --lease "$lease"
 old lease show "$lease" | grep leased

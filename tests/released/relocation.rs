@@ -294,6 +294,27 @@ fn a_directory_with_a_mount_point_stays_behind_a_link() {
 }
 
 #[test]
+fn a_copy_that_has_gone_into_the_database_is_rejected() {
+    let member = Member::of_release(RELEASE_BESIDE, "etcd-flags-memory");
+    member.has_all_keys("etcd-flags-memory");
+    member.shell(&format!("cp -a {BELOW}/. saved; cp -a saved {BELOW}"));
+    member.fails(program(metcd_path()).arg("etcd"), "saved is a copy of a data directory");
+    member.shell(&format!("rm -r {BELOW}; mv saved {BELOW}"));
+    member.has_all_keys("etcd-flags-memory");
+}
+
+#[test]
+fn a_link_at_the_earlier_path_prevents_neither_a_start_nor_a_revert() {
+    let member = Member::of_release(RELEASE_BESIDE, "converted");
+    member.start().stop();
+    member.shell(&format!("ln -s db {BESIDE}"));
+    member.start().stop();
+    assert!(!member.log().contains("is only a link"), "{}", member.log());
+    crate::metcd(&["etcd", "revert", "--data-dir", member.dir.to_str().unwrap()]);
+    member.shell(&format!("test -f {BELOW}; test -f {BESIDE}/identity.toml"));
+}
+
+#[test]
 fn a_full_disk_does_not_prevent_the_exchange() {
     let mut member = Member::new();
     let Some(disk) = SmallDisk::mount_at(member.dir.clone(), 100) else {

@@ -132,13 +132,17 @@ pub(super) fn is_reverted(data_dir: &Path) -> bool {
 
 /// Rejects a marker without its data, for example a copy of `member` from a release before 0.9.0. The member must not start empty.
 ///
-/// Also rejects the result of `cp SNAPSHOT member/snap/db`, which succeeds without restoring anything.
+/// Also rejects the results of `cp SNAPSHOT member/snap/db` and `cp -a SAVED member/snap/db`, which succeed without restoring anything.
 pub fn check_marker(data_dir: &Path) -> Result<(), DataDirError> {
     let member = member(data_dir);
     let database = member.join(DATABASE);
-    let mut inside = names_in(&database).into_iter().flatten().map(|name| database.join(name));
-    if let Some(copy) = inside.find(|path| path.is_file() && is_etcd_file(path)) {
-        return Err(DataDirError::DatabaseInside(copy.display().to_string()));
+    for path in names_in(&database).into_iter().flatten().map(|name| database.join(name)) {
+        if path.is_file() && is_etcd_file(&path) {
+            return Err(DataDirError::DatabaseInside(path.display().to_string()));
+        }
+        if path.join(marker::INSIDE_NAME).exists() {
+            return Err(DataDirError::CopyInside(path.display().to_string()));
+        }
     }
     let lacks = |name| data_dir.join(name).try_exists().is_ok_and(|exists| !exists);
     match marker::exists(&member) && lacks(IDENTITY_NAME) && lacks(BOOT_NAME) {
@@ -279,8 +283,9 @@ impl DataDir {
             if places.database.is_dir() {
                 return places.remove_leftovers();
             }
-            // The file is a second link to the original database, which `unseal` returns.
-            if is_converting(&self.path) {
+            // During a conversion, the file is a second link to the original database, which `unseal` returns. With a marker, metcd
+            // has taken the directory back, and can have acknowledged later writes.
+            if is_converting(&self.path) || marker::exists(&member(&self.path)) {
                 return fs::remove_file(&places.successor);
             }
             // etcd creates an empty database before it exits on the log of a revert.

@@ -113,6 +113,12 @@ pub enum DataDirError {
          away. To restore the file, move it and `member` away, and run `etcdutl snapshot restore`"
     )]
     DatabaseInside(String),
+    /// A copy of the directory `snap/db` has gone into that directory.
+    #[error(
+        "{0} is a copy of a data directory, and has not replaced the directory around it. Move it out, and keep only the one that you \
+         need at member/snap/db"
+    )]
+    CopyInside(String),
     /// Both places below `member` have a member.
     #[error("{0} contains two members of metcd, in `db` and in `metcd`: move one of these directories away")]
     BothPlaces(String),

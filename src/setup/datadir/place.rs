@@ -87,6 +87,10 @@ impl Places {
 
     fn move_out(&self) -> io::Result<()> {
         let has_successor = self.successor.exists();
+        // An operator can have linked the earlier path to the database.
+        if self.is_linked() && !self.database.is_symlink() {
+            fs::remove_file(&self.beside)?;
+        }
         if self.is_linked() {
             return match has_successor {
                 true => rename_durably(&self.successor, &self.database),
@@ -133,16 +137,18 @@ pub(super) fn reject_both(path: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Returns a warning if the database is a link, because the directory could not move.
+/// Returns a warning if the database is a link, which a recursive copy does not follow.
 pub(super) fn warning(data_dir: &Path) -> Option<String> {
-    let places = Places::of(data_dir);
-    places.is_linked().then(|| {
-        format!(
-            "{} is only a link to {}, which has a mount point: include that directory in each copy",
-            places.database.display(),
-            places.beside.display()
-        )
-    })
+    let database = Places::of(data_dir).database;
+    if !database.is_symlink() || !database.is_dir() {
+        return None;
+    }
+    let target = database.canonicalize().ok()?;
+    Some(format!(
+        "{} is only a link to {}: include that directory in each copy",
+        database.display(),
+        target.display()
+    ))
 }
 
 impl DataDir {
@@ -152,7 +158,10 @@ impl DataDir {
         let places = Places::of(&self.path);
         let io_error = |source| DataDirError::io(&places.database, source);
         if !places.database.is_dir() {
-            marker::write_inside(&self.path, settings)?;
+            // After a crash without a database, only that file has the settings.
+            if settings.is_some() || !self.path.join(marker::INSIDE_NAME).exists() {
+                marker::write_inside(&self.path, settings)?;
+            }
             places.move_in().map_err(io_error)?;
             self.path.clone_from(&places.database);
         }

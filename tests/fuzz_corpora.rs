@@ -632,6 +632,23 @@ fn texts() {
             ],
         ),
         (
+            "request_splits",
+            &[
+                (
+                    "pipelined",
+                    "\x07GET /a HTTP/1.1\r\n\r\nPUT /b HTTP/1.1\r\ncontent-length: 2\r\n\r\n#!DELETE /c#d HTTP/1.1\r\n\r\n",
+                ),
+                (
+                    "chunked",
+                    "\x03PUT /a HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n2;x\r\n#\n\r\n0\r\nt: #\r\n\r\n\r\nGET /b HTTP/1.0\n\n",
+                ),
+                (
+                    "frames",
+                    "\x05\0\0\x01\0\0\0\0\0\x01a\0\0\x02\0\0\0\0\0\x01#b\0\0\x05\x01\x05\0\0\0\x03A\x03a/b",
+                ),
+            ],
+        ),
+        (
             "config_file",
             &[
                 (

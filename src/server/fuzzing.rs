@@ -21,6 +21,7 @@ pub const TARGETS: &[Target] = &[
     ("urls", crate::api::http::fuzzing::urls),
     ("json_bodies", json_bodies),
     ("headers", headers),
+    ("request_splits", crate::listener::fuzzing::request_splits),
     ("config_file", metcd_setup::config::fuzzing::config_file),
 ];
 

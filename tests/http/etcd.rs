@@ -479,7 +479,6 @@ fn a_rejection_of_the_gateway_keeps_the_connection() {
     }
 }
 
-/// The listener would take a body that arrives after its response for the next request line, and miss the `#` in the real one.
 #[test]
 fn a_body_that_arrives_after_its_rejection_closes_the_connection() {
     let server = Server::start();

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -37,6 +37,8 @@ impl Flag {
 pub(super) struct Activity {
     in_flight: AtomicU32,
     requests: AtomicU32,
+    /// HTTP/1: the [approved](super::framing) requests that hyper has not parsed yet.
+    approved: AtomicUsize,
     writes: AtomicU32,
     write_timeout_ms: AtomicU64,
     pub(super) read_budget: ReadBudget,
@@ -95,6 +97,7 @@ impl Activity {
         Activity {
             in_flight: AtomicU32::new(0),
             requests: AtomicU32::new(0),
+            approved: AtomicUsize::new(0),
             writes: AtomicU32::new(0),
             write_timeout_ms: AtomicU64::new(u64::MAX),
             read_budget: ReadBudget::default(),
@@ -119,9 +122,9 @@ impl Activity {
 
     pub(super) fn phase(&self) -> Phase {
         if self.write_stalled.is_set() {
-            Phase::Write(self.writes.load(Relaxed))
+            Phase::Write(self.writes())
         } else if self.half_closed.is_set() && !self.is_waiting() {
-            Phase::HalfClosed(self.writes.load(Relaxed))
+            Phase::HalfClosed(self.writes())
         } else if !self.is_waiting() {
             Phase::Service
         } else if self.head_begun.is_set() {
@@ -129,6 +132,17 @@ impl Activity {
         } else {
             Phase::Idle(self.requests())
         }
+    }
+
+    pub(super) fn approve_requests(&self, count: usize) {
+        self.approved.fetch_add(count, Relaxed);
+    }
+
+    /// Returns whether the next HTTP/1 request may be served.
+    pub(super) fn take_approval(&self) -> bool {
+        let is_approved = self.approved.load(Relaxed) > 0;
+        self.approved.fetch_sub(is_approved.into(), Relaxed);
+        is_approved
     }
 
     /// Records complete request headers.
@@ -155,6 +169,11 @@ impl Activity {
     /// Requests so far, modulo 2^32.
     pub(super) fn requests(&self) -> u32 {
         self.requests.load(Relaxed)
+    }
+
+    /// Writes so far, modulo 2^32.
+    pub(super) fn writes(&self) -> u32 {
+        self.writes.load(Relaxed)
     }
 
     /// Records a completed write.

@@ -5,7 +5,7 @@ use std::{
     future::Future,
     net::SocketAddr,
     pin::{Pin, pin},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicU64},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -15,7 +15,9 @@ use axum::http::{
     header::{AUTHORIZATION, CONTENT_TYPE},
 };
 use bytes::Bytes;
-use futures_util::future::{MaybeDone, maybe_done};
+use futures_util::TryFutureExt as _;
+use futures_util::future::{self, MapOk, MaybeDone, Ready, maybe_done};
+use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use metcd_core::state::auth::Credentials;
@@ -216,6 +218,7 @@ async fn serve_http<S: HttpService>(
         exposes_remote: shared.limits.expose_remote_addr || client.certificate.is_some(),
         remote: client,
         stats: shared.stats.clone(),
+        member: shared.limits.member.clone(),
         secure: matches!(socket, Either::Right(_)).then_some(OverTls),
         can_be_downgraded,
     };
@@ -233,6 +236,7 @@ struct Tracked<S> {
     remote: Remote,
     exposes_remote: bool,
     stats: Arc<ServeStats>,
+    member: Arc<AtomicU64>,
     secure: Option<OverTls>,
     can_be_downgraded: bool,
 }
@@ -243,10 +247,15 @@ fn is_grpc(request: &Request<Incoming>) -> bool {
     request.version() == Version::HTTP_2 && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
+/// The response of the service, or the rejection of the listener.
+type Reply<B> = Response<http_body_util::Either<B, Full<Bytes>>>;
+type Served<S, B> = MapOk<Oneshot<S, Request<RequestBody>>, fn(Response<B>) -> Reply<B>>;
+type Rejected<B> = Ready<Result<Reply<B>, Infallible>>;
+
 impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
-    type Response = Response<ResponseBody<S::Body>>;
+    type Response = Response<ResponseBody<http_body_util::Either<S::Body, Full<Bytes>>>>;
     type Error = std::convert::Infallible;
-    type Future = TrackedFuture<Oneshot<S, Request<RequestBody>>>;
+    type Future = TrackedFuture<future::Either<Served<S, S::Body>, Rejected<S::Body>>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let in_flight = InFlight::begin(&self.activity);
@@ -266,8 +275,15 @@ impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
         if self.can_be_downgraded && request.version() != Version::HTTP_2 {
             request.extensions_mut().insert(hold::Downgraded);
         }
+        // The target that hyper has parsed can lack a part of what the client has sent.
+        let reply = if request.version() == Version::HTTP_2 || self.activity.take_approval() {
+            let served: fn(Response<S::Body>) -> Reply<S::Body> = |response| response.map(http_body_util::Either::Left);
+            future::Either::Left(Oneshot::new(self.inner.clone(), request).map_ok(served))
+        } else {
+            future::Either::Right(future::ok(problem::invalid_target(&self.member).map(http_body_util::Either::Right)))
+        };
         TrackedFuture {
-            inner: maybe_done(Oneshot::new(self.inner.clone(), request)),
+            inner: maybe_done(reply),
             in_flight: Some(in_flight),
             charge: None,
             activity: self.activity.clone(),
@@ -304,8 +320,8 @@ where
         let connection = (*this.address, this.activity.clone());
         let poll = || budget::with_attached(this.charge, || this.inner.as_mut().poll(cx));
         ready!(super::remote::CONNECTION.sync_scope(connection, poll));
-        // In its next poll, hyper reads the rest of a dropped body if it has arrived, and otherwise decides to close the connection. After
-        // the response, those bytes would count as the next request line, and the response would lack `Connection: close`.
+        // In its next poll, hyper reads the rest of a dropped body if it has arrived, and otherwise decides to close the connection. The
+        // response must announce that.
         if this.activity.body_dropped.take() {
             cx.waker().wake_by_ref();
             return Poll::Pending;

@@ -90,6 +90,10 @@ impl FrameFilter {
         true
     }
 
+    pub(super) fn is_http1(&self) -> bool {
+        self.is_http1
+    }
+
     fn continues_preface(&self, input: &[u8]) -> bool {
         PREFACE[self.preface_matched..]
             .iter()

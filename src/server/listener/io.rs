@@ -15,8 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
 use super::activity::Activity;
 use super::frames::FrameFilter;
+use super::framing::Framing;
 use super::pacing::ResetLimit;
-use super::request_line::RequestLine;
 use super::timeouts::NO_TIMEOUT;
 use super::tls::{Socket, tcp};
 use super::{ServeLimits, problem};
@@ -36,9 +36,7 @@ pub(super) struct Watched {
     activity: Arc<Activity>,
     member: Arc<AtomicU64>,
     sent_timeout: bool,
-    line: RequestLine,
-    /// [`Activity::requests`] when `line` began.
-    line_of: u32,
+    framing: Framing,
     /// [`Activity::requests`] at the last complete flush.
     flushed: u32,
     /// `SO_LINGER` is zero, so closing sends a reset, even if the process is killed.
@@ -61,8 +59,7 @@ impl Watched {
             activity,
             member: limits.member.clone(),
             sent_timeout: false,
-            line: RequestLine::default(),
-            line_of: 0,
+            framing: Framing::default(),
             flushed: 0,
             ends_with_reset: false,
             gathered: Vec::new(),
@@ -163,18 +160,6 @@ impl Watched {
         let _ = SockRef::from(tcp(&self.socket)).set_linger(linger);
     }
 
-    /// Inspects bytes of HTTP/1 request headers.
-    fn note_head(&mut self, bytes: &mut [u8]) {
-        let requests = self.activity.requests();
-        if self.line_of != requests {
-            (self.line, self.line_of) = (RequestLine::default(), requests);
-        }
-        self.line.take(bytes);
-        if !bytes.is_empty() {
-            self.activity.head_begun.set(true);
-        }
-    }
-
     /// Sends a 408 response, best effort. The socket buffer has space because no request is in flight.
     fn send_timeout(&mut self, cx: &mut Context<'_>) {
         if !self.sent_timeout {
@@ -195,8 +180,8 @@ impl Watched {
             return None;
         };
         // hyper does not report whether the target or the headers overflowed its buffer.
-        let is_target = status == 431 && self.line.is_open();
-        let answer = match status == 400 && self.line.looks_valid() {
+        let is_target = status == 431 && self.framing.is_in_request_line();
+        let answer = match status == 400 && self.framing.has_valid_line() {
             true => problem::invalid_headers(&self.member),
             false => problem::answer(if is_target { 414 } else { status }, &self.member),
         };
@@ -228,17 +213,17 @@ impl AsyncRead for Watched {
             self.send_timeout(cx);
             return Poll::Ready(Ok(()));
         }
-        // A response that owned its request body has ended. The rest of that body would count as the next request line. If hyper
-        // needs it, this makes hyper close the connection.
-        if self.activity.is_waiting() && self.activity.body_dropped.take() {
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
+        if self.framing.has_too_many_empty_lines() {
+            return Poll::Ready(Ok(()));
         }
         let before = buf.filled().len();
         ready!(self.read_filtered(cx, buf))?;
-        let bytes = &mut buf.filled_mut()[before..];
-        if self.activity.is_waiting() && !self.activity.http2.is_set() {
-            self.note_head(bytes);
+        if self.frames.is_http1() {
+            let approved = self.framing.observe(&buf.filled()[before..]);
+            self.activity.approve_requests(approved);
+            if self.activity.is_waiting() && self.framing.is_in_headers() {
+                self.activity.head_begun.set(true);
+            }
         }
         Poll::Ready(Ok(()))
     }

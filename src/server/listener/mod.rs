@@ -1,9 +1,10 @@
 //! The connection layer of both listeners: accept, HTTP/1.1 and HTTP/2, timeouts and shutdown.
 //!
 //! axum's server has no timeouts or limits, so this module drives hyper directly. [`timeouts`], [`body`], [`stream`], [`io`], [`problem`]
-//! and [`request_line`] describe what they add to hyper and tower-http.
+//! and [`framing`] describe what they add to hyper and tower-http.
 //!
 //! Invariants:
+//! - Requests reach hyper unchanged, except for a malformed `:authority` ([`authority`]).
 //! - The first HTTP/1 request headers or the HTTP/2 preface must arrive within `header_timeout` after accept. Later HTTP/1 headers have the
 //!   same limit, measured from their first byte.
 //! - An idle HTTP/1 connection is closed after `idle_timeout`. An HTTP/2 connection is closed only if it ignores pings for `idle_timeout`,
@@ -33,6 +34,7 @@ mod connection;
 mod date;
 mod driver;
 mod frames;
+mod framing;
 pub(crate) mod fuzzing;
 mod hold;
 mod io;
@@ -42,7 +44,6 @@ mod others;
 mod pacing;
 mod problem;
 mod remote;
-mod request_line;
 mod shared;
 mod slots;
 mod stats;

@@ -1,4 +1,4 @@
-//! Error responses written directly to the socket: for invalid or late request headers, and for connections over the limit.
+//! Error responses of the listener: for invalid or late request headers, and for connections over the limit.
 
 use std::{
     mem::MaybeUninit,
@@ -11,6 +11,9 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use http::{HeaderValue, Response, StatusCode, header};
+use http_body_util::Full;
 use socket2::SockRef;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -28,6 +31,7 @@ pub(super) const MAX_LINGERING: usize = 64;
 /// discard the response before it is read.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
 const LINGER_BYTES: usize = 64 * 1024;
+const INVALID_TARGET: &str = "this is not a well-formed HTTP/1.1 or HTTP/2 request (in a URL, escape blanks, quotes, #, < and >)";
 
 /// Builds a complete HTTP/1.1 response with a problem document and `Connection: close`. The method is unknown, so the document always
 /// includes the outcome `not_applied`.
@@ -52,12 +56,7 @@ pub(super) fn answer(status: u16, member: &AtomicU64) -> Vec<u8> {
             "too many connections (limits.max_connections, or the limit of open files)",
             "retry-after: 1\r\n",
         ),
-        _ => (
-            "Bad Request",
-            "invalid_request",
-            "this is not a well-formed HTTP/1.1 or HTTP/2 request (in a URL, escape blanks, quotes, #, < and >)",
-            "",
-        ),
+        _ => ("Bad Request", "invalid_request", INVALID_TARGET, ""),
     };
     let status = if title == "Bad Request" { 400 } else { status };
     document(status, title, code, detail, more, member, None)
@@ -70,8 +69,31 @@ pub(super) fn invalid_headers(member: &AtomicU64) -> Vec<u8> {
     document(400, "Bad Request", "invalid_request", detail, "", member, None)
 }
 
+/// Like [`answer`] with 400, for a request that hyper has accepted.
+pub(super) fn invalid_target(member: &AtomicU64) -> Response<Full<Bytes>> {
+    let body = body_of(400, "Bad Request", "invalid_request", INVALID_TARGET).to_string();
+    let mut response = Response::new(Full::from(body));
+    *response.status_mut() = StatusCode::BAD_REQUEST;
+    for (name, value) in [
+        (header::CONTENT_TYPE, "application/problem+json"),
+        (header::CACHE_CONTROL, "no-store, no-transform"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::CONNECTION, "close"),
+    ] {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    if let id @ 1.. = member.load(Relaxed) {
+        response.headers_mut().insert("metcd-member", id.into());
+    }
+    response
+}
+
+fn body_of(status: u16, title: &str, code: &str, detail: &str) -> serde_json::Value {
+    serde_json::json!({"type": "about:blank", "title": title, "status": status, "detail": detail, "code": code, "outcome": "not_applied"})
+}
+
 fn document(status: u16, title: &str, code: &str, detail: &str, more: &str, member: &AtomicU64, client_url: Option<&str>) -> Vec<u8> {
-    let mut body = serde_json::json!({"type": "about:blank", "title": title, "status": status, "detail": detail, "code": code, "outcome": "not_applied"});
+    let mut body = body_of(status, title, code, detail);
     if let Some(url) = client_url {
         body["client_url"] = url.into();
     }

@@ -19,6 +19,7 @@ use super::*;
 mod http10;
 mod http2;
 mod http2_kept;
+mod pipelining;
 mod shutdown;
 #[cfg(target_os = "linux")]
 mod socket_options;

@@ -248,7 +248,7 @@ impl Pipeline {
         if self.guard.depends_on_origin() {
             headers.append(header::VARY, HeaderValue::from_static("Origin"));
         }
-        // The unread body would block the next request, and the listener would take its late bytes for a request line.
+        // The unread body would block the next request.
         let has_unread_body = exchange.measurements.has_unread_body.load(Ordering::Relaxed);
         // A web page cannot choose a new connection, so a TCP balancer would pass each retry of its copy to this member.
         let must_move = is_unavailable && matches!(route, Route::Range | Route::Watch);

@@ -14,6 +14,8 @@ const TARGET: &str = "/v1/watch?prefix=a/&initial=true";
 struct Follower {
     is_ndjson: bool,
     last_id: Option<String>,
+    /// The revision in the data of the last message that has one.
+    revision: u64,
     keys: BTreeMap<String, Value>,
 }
 
@@ -36,6 +38,7 @@ impl Follower {
             self.last_id = field("id: ").or(self.last_id.take());
             (field("event: ").unwrap(), serde_json::from_str(&field("data: ").unwrap()).unwrap())
         };
+        self.revision = data["revision"].as_u64().unwrap_or(self.revision);
         if kind == "reset" {
             self.keys.clear();
         }
@@ -111,10 +114,7 @@ fn the_state_of_each_kind_of_range_equals_its_list() {
             let mut lines = follower.connect(&server, &format!("/v1/watch?{watched}&initial=true"));
             let kinds = follower.until(&mut lines, "synced");
             let change = if follower.keys.is_empty() { "" } else { "change " };
-            assert_eq!(
-                (kinds, follower.last_id.as_deref()),
-                (format!("open reset {change}synced"), Some("4"))
-            );
+            assert_eq!((kinds, follower.revision), (format!("open reset {change}synced"), 4));
             follower.assert_equals(&server, listed);
         }
     }
@@ -152,6 +152,44 @@ fn a_reconnect_after_any_message_ends_with_the_current_keys() {
     }
 }
 
+#[test]
+fn an_event_id_resumes_only_in_its_cluster() {
+    let [old, new] = [(); 2].map(|()| Server::start());
+    (0..5).for_each(|at| drop(new.put(&format!("/a/new{at}"), "")));
+    // These watches share their events, but not their IDs.
+    let mut plain = Lines::open(&old, "/v1/watch?prefix=a/", &[]);
+    let mut follower = Follower::default();
+    let mut lines = follower.connect(&old, TARGET);
+    follower.until(&mut lines, "synced");
+    let mut ids = vec![follower.last_id.clone()];
+    old.put("/a/old", "");
+    assert_eq!([plain.event().remove(0), plain.event().remove(0)], ["id: 1", "id: 2"]);
+    follower.until(&mut lines, "change");
+    ids.push(follower.last_id.clone());
+    // This change is encoded in parts.
+    fill(&old, 200);
+    follower.until(&mut lines, "change");
+    ids.push(follower.last_id.clone());
+    follower.until(&mut follower.connect(&old, TARGET), "open");
+    ids.push(follower.last_id.clone());
+
+    for (last_id, revision) in ids.into_iter().zip([1, 2, 3, 3]) {
+        let id = last_id.as_deref().unwrap();
+        // A member that reads each ID as a revision must see a future one.
+        assert!(id.parse::<i64>().unwrap() > 1 << 60, "{id}");
+        for id in [id, &revision.to_string()] {
+            for target in [TARGET, "/v1/watch?prefix=a/"] {
+                let open = Lines::open(&old, target, &[("Last-Event-ID", id)]).event();
+                assert_eq!(open[2], format!("data: {{\"revision\":{revision}}}"), "{id} {target}");
+            }
+        }
+        follower.last_id = last_id;
+        let kinds = follower.until(&mut follower.connect(&new, TARGET), "change");
+        assert_eq!(kinds, "open reset change");
+        follower.assert_equals(&new, "prefix=a/");
+    }
+}
+
 /// Writes 24 MB, which exceeds the socket buffers.
 fn fill_large(server: &Server) {
     let value = "x".repeat(200_000);
@@ -169,7 +207,7 @@ fn a_slow_reader_gets_one_revision_through_writes_and_a_compaction() {
     server.put("/a/new", "");
     compact(&server);
     assert_eq!(follower.until(&mut lines, "synced"), "change synced");
-    assert_eq!((follower.keys.len(), follower.last_id.as_deref()), (120, Some("121")));
+    assert_eq!((follower.keys.len(), follower.revision), (120, 121));
     // The member can still have the compacted changes in memory.
     while !follower.keys.contains_key("a/new") {
         if follower.step(&mut lines) == "error" {

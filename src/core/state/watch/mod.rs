@@ -95,6 +95,8 @@ pub struct RevisionEvents {
 pub struct Encoded {
     /// As messages of a `text/event-stream`.
     pub event_stream: OnceLock<Bytes>,
+    /// As messages whose event IDs identify the cluster.
+    pub event_stream_of_cluster: OnceLock<Bytes>,
     /// As lines of `application/x-ndjson`.
     pub json_lines: OnceLock<Bytes>,
     /// As the field `events` of an etcd `WatchResponse`.

@@ -108,8 +108,9 @@ pub(crate) fn headers(headers: &HeaderMap) {
     }
     let _ = negotiate(headers, Form::Json, Form::Ndjson);
     let _ = negotiate(headers, Form::Raw, Form::Json);
-    if let Ok(Some(after)) = watch::resume_point(headers, None) {
+    if let Ok(Some(after)) = watch::resume_point(headers, None, 1) {
         let text = headers.get("last-event-id").and_then(|id| id.to_str().ok());
-        assert_eq!(text.and_then(|id| id.parse().ok()), Some(after));
+        let id: u64 = text.and_then(|id| id.parse().ok()).unwrap_or_default();
+        assert!(id == after || id > u64::MAX / 4);
     }
 }

@@ -11,6 +11,7 @@
 //! - `open` is the first message, and no message follows `error`.
 //! - `progress` is sent only after all changes up to its revision, and only by a member that is current.
 
+mod event_id;
 mod initial;
 mod patient;
 
@@ -108,12 +109,13 @@ pub(crate) async fn watch(State(api): State<Api>, caller: Reader, Query(options)
         keys_only,
         initial,
     } = options;
-    let resumed = resume_point(&headers, from_revision)?;
+    let resumed = resume_point(&headers, from_revision, api.cluster_id())?;
     let form = negotiate(&headers, Form::EventStream, Form::Ndjson);
     let format = Format {
         form,
         keys_only,
         has_last_id: resumed.is_some(),
+        cluster: initial.then_some(0),
     };
     let prev_values = if keys_only { PrevValues::Omitted } else { PrevValues::Loaded };
     let watch = match initial {
@@ -176,14 +178,14 @@ pub(crate) fn respond_with(form: Form, body: Body) -> Response {
 
 /// Returns the revision to resume after. `Last-Event-ID` overrides `from_revision`, because a reconnecting browser repeats the original
 /// URL.
-pub(super) fn resume_point(headers: &HeaderMap, from_revision: Option<u64>) -> Result<Option<u64>, ApiError> {
+pub(super) fn resume_point(headers: &HeaderMap, from_revision: Option<u64>, cluster: u64) -> Result<Option<u64>, ApiError> {
     if headers.get_all(&LAST_EVENT_ID).iter().count() > 1 {
         return Err(invalid("`Last-Event-ID` is given twice"));
     }
     match headers.get(&LAST_EVENT_ID) {
         Some(id) => {
-            let id = decimal(id.as_bytes()).ok_or_else(|| invalid("`Last-Event-ID` must be the `id` of an event: a revision"))?;
-            Ok(Some(id))
+            let id = decimal(id.as_bytes()).ok_or_else(|| invalid("`Last-Event-ID` must be the `id` of an event, or a revision"))?;
+            Ok(Some(event_id::revision(cluster, id)))
         }
         None => Ok(from_revision.map(|revision| revision - 1)),
     }
@@ -213,7 +215,9 @@ enum FeedState {
 }
 
 impl Feed {
-    fn new(watch: Watch, format: Format) -> Feed {
+    fn new(watch: Watch, mut format: Format) -> Feed {
+        // A member can get the ID of its cluster while the watch waits for its start.
+        format.cluster = format.cluster.map(|_| watch.cluster_id());
         Feed {
             watch,
             format,
@@ -329,6 +333,8 @@ struct Format {
     keys_only: bool,
     /// The client has a revision from which it would resume.
     has_last_id: bool,
+    /// The cluster that the [event IDs](event_id) identify. [`Feed::new`] sets its value.
+    cluster: Option<u64>,
 }
 
 impl Format {
@@ -336,12 +342,20 @@ impl Format {
         self.form == Form::Ndjson
     }
 
+    fn event_id(&self, revision: u64) -> u64 {
+        match self.cluster {
+            Some(cluster) if revision != initial::NO_STATE => event_id::of(cluster, revision),
+            Some(_) | None => revision,
+        }
+    }
+
     /// Encodes an `open`, `synced` or `progress` message.
     fn mark(&self, kind: &str, revision: u64) -> Bytes {
         if self.is_ndjson() {
             format!("{{\"type\":\"{kind}\",\"revision\":{revision}}}\n").into()
         } else {
-            format!("id: {revision}\nevent: {kind}\ndata: {{\"revision\":{revision}}}\n\n").into()
+            let id = self.event_id(revision);
+            format!("id: {id}\nevent: {kind}\ndata: {{\"revision\":{revision}}}\n\n").into()
         }
     }
 
@@ -360,6 +374,7 @@ impl Format {
         match self.keys_only {
             true => encode(),
             false if self.is_ndjson() => encoded.json_lines.get_or_init(encode).clone(),
+            false if self.cluster.is_some() => encoded.event_stream_of_cluster.get_or_init(encode).clone(),
             false => encoded.event_stream.get_or_init(encode).clone(),
         }
     }
@@ -397,7 +412,7 @@ impl Format {
         if self.is_ndjson() {
             json::write_number(out, "{\"type\":\"change\",\"revision\":", revision);
         } else {
-            json::write_number(out, "id: ", revision);
+            json::write_number(out, "id: ", self.event_id(revision));
             json::write_number(out, "\nevent: change\ndata: {\"revision\":", revision);
         }
         out.extend_from_slice(b",\"events\":[");
@@ -466,6 +481,7 @@ mod tests {
             form: Form::EventStream,
             keys_only: false,
             has_last_id: false,
+            cluster: None,
         };
         assert_eq!(sse.mark("open", 42), "id: 42\nevent: open\ndata: {\"revision\":42}\n\n");
         let mut out = Vec::new();
@@ -476,6 +492,7 @@ mod tests {
             form: Form::Ndjson,
             keys_only: false,
             has_last_id: false,
+            cluster: None,
         };
         assert_eq!(ndjson.mark("progress", 42), "{\"type\":\"progress\",\"revision\":42}\n");
         let error = ndjson.error(&Problem::Refused(RequestError::State(CommandError::Compacted {

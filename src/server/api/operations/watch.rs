@@ -209,6 +209,10 @@ impl Watch {
         self.after
     }
 
+    pub(crate) fn cluster_id(&self) -> u64 {
+        self.permit.api.cluster_id()
+    }
+
     /// Returns the revision up to which all matching events were returned. Undefined until a future start revision is reached.
     pub(crate) fn position(&self) -> u64 {
         self.watcher.position()

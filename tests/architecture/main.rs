@@ -308,6 +308,7 @@ const STATE_UPWARD_IMPORTS: &[(&str, &str)] = &[
     ("snapshot/witness.rs", "mod"),
     // A watcher reads the published state, which owns the hub.
     ("watch/mod.rs", "shared"),
+    ("watch/large.rs", "shared"),
     ("watch/past.rs", "shared"),
     ("watch/revision.rs", "shared"),
 ];

@@ -237,6 +237,13 @@ impl Exchange {
         self.reader.get_mut().write_all(bytes).unwrap();
     }
 
+    /// Waits until this number of bytes has arrived, without reading them.
+    #[cfg(target_os = "linux")]
+    pub fn await_bytes(&self, count: usize) {
+        let missing = count.saturating_sub(self.reader.buffer().len());
+        wait_until(|| missing == 0 || self.reader.get_ref().peek(&mut vec![0; missing]).unwrap() == missing);
+    }
+
     /// Reads a line without its terminator. Returns `None` at EOF.
     pub fn line(&mut self) -> Option<String> {
         let mut line = String::new();

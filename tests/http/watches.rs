@@ -1,6 +1,7 @@
 //! Watches.
 
 mod initial;
+mod large;
 
 use std::time::{Duration, Instant};
 

@@ -8,7 +8,7 @@ use metcd_core::state::StateError;
 use metcd_core::state::command::{Body, Compact, KeySpan, RevisionJump};
 use metcd_core::state::outcome::Success;
 use metcd_core::state::reader::{RangeQuery, ReadError};
-use metcd_core::state::watch::{Changes, EventKind, PrevValues, WatchFilter, WatchMark, Watcher};
+use metcd_core::state::watch::{Changes, EventKind, LargeRevision, PrevValues, WatchFilter, WatchMark, Watcher};
 
 use crate::support::{
     Node, all_keys, batch_of, command, delete, delete_prefix, delete_span, drain, everything, history_query, key_range, payload, put,
@@ -550,7 +550,7 @@ fn narrow_watches_equal_a_selection_from_all_events() {
 #[test]
 fn previous_values_count_toward_a_batch_or_page_and_can_be_omitted() {
     let mut node = Node::new();
-    (0..8).for_each(|key| drop(node.put(&[key], &vec![key; 600 << 10])));
+    (0..8).for_each(|key| drop(node.put(&[key], &vec![key; 150 << 10])));
     let reader = node.reader().clone();
     let after = reader.revision();
     let early = reader.watch(everything(true), after).unwrap();
@@ -560,7 +560,7 @@ fn previous_values_count_toward_a_batch_or_page_and_can_be_omitted() {
         assert_eq!(watcher.next().now_or_never().unwrap().unwrap().len(), 2);
         assert_eq!(revisions(&drain(&mut watcher)), Vec::from_iter(after + 3..=after + 8));
     }
-    let query = history_query(KeySpan::prefix(b""), 8, 1 << 20);
+    let query = history_query(KeySpan::prefix(b""), 8, 256 << 10);
     let page = reader.history(&query).unwrap();
     assert_eq!((page.changes.len(), page.next), (2, Some(after + 7)));
 
@@ -570,4 +570,152 @@ fn previous_values_count_toward_a_batch_or_page_and_can_be_omitted() {
     assert_eq!((page.changes.len(), &page.changes[0].change.events[0]), (8, &expected));
     let mut watcher = reader.watch(everything(true), after).unwrap().with_prev_values(PrevValues::Omitted);
     assert_eq!(drain(&mut watcher)[7].events[0], expected);
+}
+
+/// Writes `keys` values of 1,000 bytes below `a/`, among as many other keys, in one revision.
+fn put_large(node: &mut Node, keys: u32) {
+    use metcd_core::state::command::{Txn, TxnOpBody};
+    let key = |n: u32| format!("{}/{n:04}", ["a", "b"][n as usize % 2]).into_bytes();
+    let then = (0..2 * keys)
+        .map(|n| txn_op_of(TxnOpBody::Put(put(&key(n), &[n as u8; 1000]))))
+        .collect();
+    node.run(Body::Txn(Txn { then, ..Txn::default() }));
+}
+
+/// The large revisions that watchers have requested.
+#[derive(Clone, Default)]
+struct Requested(Arc<std::sync::Mutex<Vec<Arc<LargeRevision>>>>);
+
+impl Requested {
+    /// Opens a watcher that leaves its large revisions to the test.
+    fn watch(&self, node: &Node, filter: WatchFilter, after: u64) -> Watcher {
+        let requested = self.0.clone();
+        node.reader().watch(filter, after).unwrap().with_loader(Box::new(move |large| {
+            large.start(|| {
+                requested.lock().unwrap().push(large.clone());
+                Box::new(())
+            });
+            Box::new(())
+        }))
+    }
+
+    fn only(&self) -> Arc<LargeRevision> {
+        let mut requested = self.0.lock().unwrap();
+        assert_eq!(requested.len(), 1);
+        requested.remove(0)
+    }
+}
+
+#[test]
+fn a_large_revision_is_measured_first_and_loaded_once_for_all_positions() {
+    let mut node = Node::new();
+    put_many(&mut node, b"a/small", 2);
+    put_large(&mut node, 500);
+    node.put(b"a/small", b"");
+    let requested = Requested::default();
+    let mut watchers = [1, 2, 3].map(|after| requested.watch(&node, prefix(b"a/"), after));
+    assert_eq!(
+        watchers.each_mut().map(|watcher| revisions(&drain(watcher))),
+        [vec![2, 3], vec![3], vec![]]
+    );
+    assert_eq!((watchers[0].position(), watchers[0].mark().delivered_revision()), (3, 3));
+    let large = requested.only();
+    assert!(
+        large.reads_store() && (500_000..700_000).contains(&large.measure()),
+        "{}",
+        large.measure()
+    );
+    large.load();
+    drop(large);
+    let batches = watchers.each_mut().map(take);
+    let late = take(&mut requested.watch(&node, prefix(b"a/"), 3));
+    assert_eq!((revisions(&late), late[0].events.len()), (vec![4], 500));
+    assert!(batches.iter().all(|batch| Arc::ptr_eq(&batch[0].events, &late[0].events)));
+    assert_eq!(revisions(&drain(&mut watchers[0])), [5]);
+    let events = Arc::downgrade(&late[0].events);
+    drop((batches, late));
+    assert_eq!(events.strong_count(), 0, "an open watcher keeps a revision that it has left");
+}
+
+#[test]
+fn a_compaction_takes_nothing_from_a_watcher_that_waits_for_a_large_revision() {
+    for is_live in [false, true] {
+        let mut node = Node::new();
+        put_large(&mut node, 500);
+        let requested = Requested::default();
+        let live = is_live.then(|| requested.watch(&node, everything(true), 2));
+        node.run(delete_prefix(b"a/"));
+        let mut watcher = live.unwrap_or_else(|| requested.watch(&node, everything(true), 2));
+        assert_eq!(drain(&mut watcher), []);
+        node.put(b"c", b"");
+        node.run(Body::Compact(Compact { revision: 4 }));
+        node.collect_all_garbage();
+        let large = requested.only();
+        assert!(large.measure() > 500_000);
+        large.load();
+        let changes = take(&mut watcher);
+        let sizes = changes[0].events.iter().map(|event| event.prev.as_ref().unwrap().value.len());
+        assert!(sizes.eq([1000; 500]));
+    }
+}
+
+#[test]
+fn a_large_revision_of_a_replaced_state_is_read_again() {
+    let mut node = Node::new();
+    put_large(&mut node, 500);
+    let requested = Requested::default();
+    let mut watcher = requested.watch(&node, prefix(b"a/"), 1);
+    assert_eq!(drain(&mut watcher), []);
+    node.state.begin_replacement();
+    requested.only().load();
+    assert_eq!(drain(&mut watcher), []);
+    node.state.reload().unwrap();
+    assert_eq!(drain(&mut watcher), []);
+    requested.only().load();
+    assert_eq!(take(&mut watcher)[0].events.len(), 500);
+}
+
+#[test]
+fn large_revisions_have_the_events_of_the_history_for_each_filter() {
+    let mut node = Node::new();
+    let spans = [
+        KeySpan::prefix(b""),
+        KeySpan::prefix(b"a/"),
+        KeySpan::prefix(b"a/0"),
+        KeySpan::prefix(b"b/001"),
+    ];
+    let options = [(true, true, false), (true, true, true), (false, true, true), (true, false, false)];
+    let filters = Vec::from_iter(spans.iter().flat_map(|span| {
+        options.map(|(puts, deletes, want_prev)| WatchFilter {
+            span: span.clone(),
+            puts,
+            deletes,
+            want_prev,
+        })
+    }));
+    let open = |node: &Node, filter: &WatchFilter| node.reader().watch(filter.clone(), 1).unwrap();
+    let mut unwatched = Node::new();
+    let live = Vec::from_iter(filters.iter().map(|filter| open(&node, filter)));
+    for node in [&mut node, &mut unwatched] {
+        put_large(node, 700);
+        node.put(b"a/0002", b"small");
+        put_large(node, 400);
+        node.run(delete_prefix(b""));
+        node.put(b"a/0002", b"last");
+    }
+    for (filter, live) in filters.iter().zip(live) {
+        let mut query = history_query(filter.span.clone(), 9, usize::MAX);
+        query.want_prev = filter.want_prev;
+        let history = unwatched.reader().history(&query).unwrap().changes;
+        let mut expected = Vec::from_iter(history.iter().rev().flat_map(|past| past.change.events.iter()));
+        expected.retain(|event| [filter.deletes, filter.puts][usize::from(event.kind == EventKind::Put)]);
+        for mut watcher in [live, open(&unwatched, filter)] {
+            let seen = drain(&mut watcher);
+            assert!(
+                seen.iter().flat_map(|change| change.events.iter()).eq(expected.clone()),
+                "{filter:?}"
+            );
+            assert_eq!(watcher.position(), 6);
+        }
+    }
 }

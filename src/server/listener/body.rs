@@ -8,10 +8,13 @@ use std::time::Duration;
 
 use axum::body::HttpBody;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::select;
 use hyper::body::{Frame, Incoming, SizeHint};
 
 use super::activity::Activity;
 use super::budget::{self, Charge};
+use super::holder::Holder;
 use super::stream;
 use super::timeouts::{NO_TIMEOUT, StallTimer};
 
@@ -127,8 +130,12 @@ const HTTP2_CHUNK: usize = 16 * 1024;
 const HTTP1_CHUNK: usize = 128 * 1024;
 
 /// Sets the conditions under which the current response is aborted.
-pub(super) fn limit_response(activity: &Arc<Activity>, write_timeout: Duration, charge: Option<&Charge>) {
-    let eviction = charge.map(Charge::eviction);
+pub(super) fn limit_response(activity: &Arc<Activity>, write_timeout: Duration, charge: Option<&Charge>, holder: Option<&Arc<Holder>>) {
+    let of_holder = holder.map(|holder| holder.clone().eviction(Arc::downgrade(activity)).boxed());
+    let eviction = match (charge.map(Charge::eviction), of_holder) {
+        (Some(own), Some(shared)) => Some(select(own, shared).map(drop).boxed()),
+        (own, shared) => own.or(shared),
+    };
     if activity.http2.is_set() {
         return stream::report_limits(stream::Limits {
             write_timeout,
@@ -154,6 +161,7 @@ pin_project_lite::pin_project! {
         // Unsent part of the last chunk of `inner`.
         rest: Bytes,
         charge: Option<Charge>,
+        holder: Option<Arc<Holder>>,
         // The write timeout, if `inner` can attach a charge.
         late_timeout: Option<Duration>,
         // `inner` has returned its trailers or its end, which wait until its data is sent.
@@ -163,12 +171,19 @@ pin_project_lite::pin_project! {
 }
 
 impl<B> ResponseBody<B> {
-    pub(super) fn new(inner: B, in_flight: InFlight, charge: Option<Charge>, late_timeout: Option<Duration>) -> ResponseBody<B> {
+    pub(super) fn new(
+        inner: B,
+        in_flight: InFlight,
+        charge: Option<Charge>,
+        holder: Option<Arc<Holder>>,
+        late_timeout: Option<Duration>,
+    ) -> ResponseBody<B> {
         ResponseBody {
             inner,
             in_flight,
             rest: Bytes::new(),
             charge,
+            holder,
             late_timeout,
             is_ending: false,
             trailers: None,
@@ -188,6 +203,10 @@ impl<B: HttpBody<Data = Bytes>> ResponseBody<B> {
                 && let Some(data) = frame.data_mut()
             {
                 *this.rest = data.split_off(data.len().min(HTTP2_CHUNK));
+                // HTTP/2 can keep the slices of an aborted response, and with them the shared memory.
+                if this.holder.as_ref().is_some_and(|holder| holder.is_holding()) {
+                    *data = Bytes::copy_from_slice(data);
+                }
             }
             stream::report_poll(polled.is_ready());
         }
@@ -200,7 +219,7 @@ impl<B: HttpBody<Data = Bytes>> ResponseBody<B> {
         let polled = budget::with_attached(&mut charge, || self.as_mut().poll_uncharged(cx, is_http2));
         if let Some(charge) = charge {
             charge.note_poll(polled.is_ready());
-            limit_response(&self.in_flight.0, timeout, Some(&charge));
+            limit_response(&self.in_flight.0, timeout, Some(&charge), self.holder.as_ref());
             *self.project().charge = Some(charge);
         }
         polled
@@ -272,10 +291,15 @@ impl<B: HttpBody<Data = Bytes>> HttpBody for ResponseBody<B> {
             ready!(charge.poll_sent(cx));
             *self.as_mut().project().charge = None;
         }
-        let polled = match (self.charge.clone(), self.late_timeout) {
+        let holder = self.holder.clone();
+        let mut poll = || match (self.charge.clone(), self.late_timeout) {
             (Some(charge), _) => self.as_mut().poll_charged(cx, is_http2, &charge),
             (None, Some(timeout)) => self.as_mut().poll_with_handler(cx, is_http2, timeout),
             (None, None) => self.as_mut().poll_uncharged(cx, is_http2),
+        };
+        let polled = match holder {
+            Some(holder) => holder.poll(poll),
+            None => poll(),
         };
         if is_http2 {
             return polled;

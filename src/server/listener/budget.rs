@@ -27,8 +27,8 @@ const COMPRESSOR_BYTES: u64 = 384 << 10;
 /// The budget is blocked if no waiting request has got memory for this time. Clients that share a narrow link release some in between.
 const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 /// Time after which a client has stopped reading. It is below the default timeout of clients, so that their requests still wait.
-const PATIENCE: Duration = Duration::from_secs(3);
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 tokio::task_local! {
     /// The charge for the response of the running handler.
@@ -372,6 +372,11 @@ impl Charge {
 
     pub(super) fn is_finished(&self) -> bool {
         self.0.client.lock().is_finished
+    }
+
+    /// Returns whether a stuck client must lose this memory.
+    pub(super) fn is_needed(&self) -> bool {
+        self.0.budget.needs(self.bytes())
     }
 
     /// See [`ResponseBudget::is_scarce`].

@@ -32,6 +32,7 @@ use super::activity::Activity;
 use super::body::{InFlight, RequestBody, ResponseBody, limit_response};
 use super::budget::{self, Charge};
 use super::driver::drive;
+use super::holder::{Holder, SharesMemory};
 use super::io::Watched;
 use super::shared::ListenerShared;
 use super::timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT};
@@ -342,7 +343,8 @@ where
             Some(WriteTimeout(timeout)) => timeout.unwrap_or(NO_TIMEOUT),
             None => *this.write_timeout,
         };
-        limit_response(this.activity, timeout, charge.as_ref());
+        let holder = response.extensions().get::<SharesMemory>().map(|_| Arc::<Holder>::default());
+        limit_response(this.activity, timeout, charge.as_ref(), holder.as_ref());
         let late_timeout = response.extensions().get::<HandlerInBody>().map(|_| timeout);
         if !this.activity.http2.is_set() {
             this.activity.answered.set(true);
@@ -351,7 +353,9 @@ where
             let has_end = !*this.may_be_open_ended || response.body().size_hint().exact().is_some();
             this.activity.open_ended.set(!has_end);
         }
-        Poll::Ready(Ok(response.map(|body| ResponseBody::new(body, in_flight, charge, late_timeout))))
+        Poll::Ready(Ok(
+            response.map(|body| ResponseBody::new(body, in_flight, charge, holder, late_timeout))
+        ))
     }
 }
 

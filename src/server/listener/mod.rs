@@ -10,7 +10,7 @@
 //! - An idle HTTP/1 connection is closed after `idle_timeout`. An HTTP/2 connection is closed only if it ignores pings for `idle_timeout`,
 //!   because gRPC clients connect in advance and a paused client must keep its watches.
 //! - A response that is not read for `write_timeout` (or its [`WriteTimeout`]) is aborted. HTTP/2 resets only that stream.
-//! - A stuck client cannot hold the memory for which other requests wait ([`budget`]).
+//! - A stuck client cannot hold the memory for which other requests wait ([`budget`], [`holder`]).
 //! - A request body that stalls for `body_timeout` fails in the handler ([`is_body_timeout`]). gRPC requests are exempt, as are HTTP/1
 //!   requests whose response has started.
 //! - At most `max_connections` are served, and none above the [`OpenFiles`] limit. Excess connections get `429`, so health checks fail
@@ -37,6 +37,7 @@ mod frames;
 mod framing;
 pub(crate) mod fuzzing;
 mod hold;
+mod holder;
 mod io;
 mod limits;
 mod listening;
@@ -66,6 +67,7 @@ use connection::{ConnectionPermit, Protocol, run_connection};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 pub(crate) use hold::Downgraded;
+pub(crate) use holder::{SharedCharge, SharesMemory};
 use http_body_util::BodyExt as _;
 use hyper_util::{rt::TokioTimer, server::conn::auto};
 use io::TCP_USER_TIMEOUT;

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::large::InUse;
 use super::past::Overwritten;
 use super::ranges::RangeMap;
 use super::{CachedBatch, EventOptions, Shareable};
@@ -39,6 +40,7 @@ pub(in crate::state) struct Group {
     span: KeySpan,
     wake: Notify,
     pub(in crate::state) state: Mutex<GroupState>,
+    pub(super) large: InUse,
 }
 
 #[derive(Default)]
@@ -192,9 +194,6 @@ impl Hub {
 
     /// Caches a batch for the other watchers of the group.
     pub(in crate::state) fn keep(&mut self, group: &Arc<Group>, taken: CachedBatch) {
-        if taken.bytes > CACHED_BYTES {
-            return;
-        }
         self.taken_bytes += taken.bytes;
         self.taken.push_back((group.clone(), taken));
         while self.taken.len() > CACHED_BATCHES || self.taken_bytes > CACHED_BYTES {
@@ -273,5 +272,6 @@ fn new_group(span: &KeySpan, head: u64) -> Arc<Group> {
         span,
         wake: Notify::new(),
         state: Mutex::new(state),
+        large: InUse::default(),
     })
 }

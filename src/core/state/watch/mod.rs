@@ -1,6 +1,7 @@
 //! Watches. Events are delivered exactly once and in order, and a revision is never split.
 
 pub(super) mod hub;
+mod large;
 mod past;
 mod ranges;
 mod revision;
@@ -12,6 +13,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use self::hub::{Group, Hub};
+pub use self::large::{Guard, LargeRevision, Loader};
+use self::large::{LARGE_BYTES, Use, load_now};
 use self::past::{HistoryStep, Search, history_step};
 pub(super) use self::revision::Shareable;
 use super::error::ReadError;
@@ -21,10 +24,11 @@ use super::shared::{Epoch, StateShared};
 
 /// Maximum number of revisions per batch.
 const BATCH_CHANGES: usize = 128;
-/// Maximum row bytes per batch. One revision always fits. A slow watcher retains one batch and its encodings.
+/// Maximum row bytes per batch. One revision always fits, and a [`large`] revision has its own batch. A slow watcher retains one batch
+/// and its encodings.
 const BATCH_BYTES: usize = 64 << 10;
 /// A batch also ends after the revision whose previous values exceed this size in total.
-const BATCH_PREV_BYTES: usize = 1 << 20;
+const BATCH_PREV_BYTES: usize = LARGE_BYTES;
 /// A watcher scans up to this many revisions without a search in the index.
 const FEW_REVISIONS: u64 = 16;
 
@@ -50,10 +54,18 @@ impl WatchFilter {
             want_prev: false,
         }
     }
+
+    fn wants(&self, is_delete: bool) -> bool {
+        if is_delete { self.deletes } else { self.puts }
+    }
+
+    fn loads_prev(&self, prev_values: PrevValues) -> bool {
+        self.want_prev && prev_values == PrevValues::Loaded
+    }
 }
 
 /// Whether the previous key-values of events include their values. A small delete can have previous values of any size.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PrevValues {
     /// The values are read from the history.
     Loaded,
@@ -101,11 +113,16 @@ pub struct Encoded {
     pub json_lines: OnceLock<Bytes>,
     /// As the field `events` of an etcd `WatchResponse`.
     pub protobuf: OnceLock<Bytes>,
+    /// As a line of etcd's JSON gateway, with the offset of its events.
+    pub gateway: OnceLock<(usize, Bytes)>,
 }
 
 /// A non-empty batch of changes. Watchers of the same range at the same position share it.
 #[derive(Debug, Clone)]
-pub struct Changes(Arc<Batch>);
+pub struct Changes {
+    batch: Arc<Batch>,
+    large: Option<Arc<Use>>,
+}
 
 #[derive(Debug)]
 struct Batch {
@@ -113,17 +130,36 @@ struct Batch {
     encoded: Encoded,
 }
 
-impl Changes {
-    fn new(changes: Vec<RevisionEvents>) -> Changes {
-        Changes(Arc::new(Batch {
-            changes,
-            encoded: Encoded::default(),
-        }))
+impl Batch {
+    fn new(changes: Vec<RevisionEvents>) -> Arc<Batch> {
+        let encoded = Encoded::default();
+        Arc::new(Batch { changes, encoded })
     }
+}
 
+impl Changes {
     /// Returns the cached encodings of the entire batch.
     pub fn encoded(&self) -> &Encoded {
-        &self.0.encoded
+        &self.batch.encoded
+    }
+
+    /// Returns whether the batch is one large revision.
+    pub fn is_large(&self) -> bool {
+        self.large.is_some()
+    }
+
+    /// Keeps a large revision in use until a part of its encoding is dropped, so that later watchers share it.
+    pub fn keep_for(&self, encoded: Bytes) -> Bytes {
+        struct Kept(Bytes, #[expect(dead_code, reason = "kept for its destructor")] Arc<Use>);
+        impl AsRef<[u8]> for Kept {
+            fn as_ref(&self) -> &[u8] {
+                &self.0
+            }
+        }
+        match &self.large {
+            Some(large) => Bytes::from_owner(Kept(encoded, large.clone())),
+            None => encoded,
+        }
     }
 }
 
@@ -131,7 +167,7 @@ impl Deref for Changes {
     type Target = [RevisionEvents];
 
     fn deref(&self) -> &[RevisionEvents] {
-        &self.0.changes
+        &self.batch.changes
     }
 }
 
@@ -165,7 +201,7 @@ impl PartialEq for RevisionEvents {
 }
 
 /// The parts of a filter that can differ within a group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct EventOptions {
     puts: bool,
     deletes: bool,
@@ -218,6 +254,9 @@ pub struct Watcher {
     search: Option<(Epoch, Search)>,
     /// Many of the last revisions had events, so a search would skip little.
     is_dense: bool,
+    loader: Loader,
+    /// The revision after `position`, while it is being loaded.
+    large: Option<Use>,
 }
 
 /// Observes the progress of a [`Watcher`] from another task.
@@ -303,12 +342,20 @@ impl Watcher {
             taken: Arc::new(AtomicU64::new(after_revision)),
             search: None,
             is_dense: false,
+            loader: Box::new(load_now),
+            large: None,
         })
     }
 
     /// See [`PrevValues`].
     pub fn with_prev_values(mut self, prev_values: PrevValues) -> Watcher {
         self.prev_values = prev_values;
+        self
+    }
+
+    /// Replaces the default, which reads a large revision in [`next`](Self::next).
+    pub fn with_loader(mut self, loader: Loader) -> Watcher {
+        self.loader = loader;
         self
     }
 
@@ -356,6 +403,22 @@ impl Watcher {
     }
 
     fn look(&mut self) -> Result<PollResult, ReadError> {
+        if self.large.is_none() {
+            let looked = self.look_for_batch()?;
+            if self.large.is_none() {
+                return Ok(looked);
+            }
+        }
+        Ok(match self.end_large()? {
+            Some(changes) => PollResult::Changes(changes),
+            // The load wakes the group.
+            None if self.large.is_some() => PollResult::Idle,
+            None => PollResult::Again,
+        })
+    }
+
+    /// Reads the next batch, or begins a large revision.
+    fn look_for_batch(&mut self) -> Result<PollResult, ReadError> {
         let epoch = self.shared.epoch();
         if epoch.is_replacing() {
             // Every group is woken when the new state is published.
@@ -377,7 +440,7 @@ impl Watcher {
         self.search.take_if(|(_, search)| search.until <= self.position);
         if self.shared.check_epoch(epoch).is_err() {
             // The store was replaced during the read. Retry with the new state, which has the same revisions.
-            self.position = before;
+            (self.position, self.large) = (before, None);
             return Ok(PollResult::Again);
         }
         if is_new
@@ -464,7 +527,10 @@ impl Watcher {
         };
         Ok(match changes.is_empty() {
             true => PollResult::Again,
-            false => PollResult::Changes(Changes::new(changes)),
+            false => PollResult::Changes(Changes {
+                batch: Batch::new(changes),
+                large: None,
+            }),
         })
     }
 
@@ -482,6 +548,7 @@ impl Watcher {
             let change = match recent {
                 Some(change) => change,
                 None => match self.scan_history(revision - 1, revision) {
+                    Ok(HistoryStep { large: Some(_), .. }) => return Ok(self.stop_before(revision, None, changes)),
                     Ok(mut step) => {
                         let change = Shareable::new(revision, step.changes.remove(&revision).unwrap_or_default());
                         loaded_bytes += change.bytes();
@@ -492,6 +559,9 @@ impl Watcher {
                     Err(error) => return Err(error),
                 },
             };
+            if change.is_large(&self.shared, &self.filter, self.prev_values)? {
+                return Ok(self.stop_before(revision, Some(change), changes));
+            }
             let events = change.filtered(&self.shared, &self.filter, self.prev_values)?;
             prev_bytes += events.as_ref().map_or(0, RevisionEvents::prev_bytes);
             changes.extend(events);
@@ -510,12 +580,28 @@ impl Watcher {
                 self.position = revision - 1;
                 return Ok(changes);
             }
-            let events = Shareable::new(revision, rows).filtered(&self.shared, &self.filter, self.prev_values)?;
+            let change = Shareable::new(revision, rows);
+            if change.is_large(&self.shared, &self.filter, self.prev_values)? {
+                return Ok(self.stop_before(revision, Some(Arc::new(change)), changes));
+            }
+            let events = change.filtered(&self.shared, &self.filter, self.prev_values)?;
             prev_bytes += events.as_ref().map_or(0, RevisionEvents::prev_bytes);
             changes.extend(events);
         }
         self.position = step.seen_until;
-        Ok(changes)
+        Ok(match step.large {
+            Some(revision) => self.stop_before(revision, None, changes),
+            None => changes,
+        })
+    }
+
+    /// Ends a batch before a large revision. Begins that revision if the batch is empty.
+    fn stop_before(&mut self, revision: u64, rows: Option<Arc<Shareable>>, changes: Vec<RevisionEvents>) -> Vec<RevisionEvents> {
+        self.position = self.position.max(revision - 1);
+        if changes.is_empty() {
+            self.begin_large(revision, rows);
+        }
+        changes
     }
 
     fn scan_history(&self, after: u64, until: u64) -> Result<HistoryStep, ReadError> {

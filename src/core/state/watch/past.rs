@@ -8,6 +8,8 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use super::BATCH_BYTES;
+use super::large::LARGE_BYTES;
+use super::revision::event_bytes;
 use crate::kv_store::{KvStore, Order, Table};
 use crate::state::error::StateError;
 use crate::state::log::command::KeySpan;
@@ -131,6 +133,8 @@ pub(super) struct HistoryStep {
     /// The rows within the key range, by revision.
     pub(super) changes: BTreeMap<u64, Vec<Arc<[u8]>>>,
     pub(super) seen_until: u64,
+    /// The revision after `seen_until`, if the step has ended because its rows exceed [`LARGE_BYTES`].
+    pub(super) large: Option<u64>,
 }
 
 /// Reads a bounded part of the history in the revisions `(after, until]`, whole revisions only. The caller must check afterwards that these
@@ -138,9 +142,9 @@ pub(super) struct HistoryStep {
 pub(super) fn history_step(shared: &StateShared, (after, until): (u64, u64), span: &KeySpan) -> Result<HistoryStep, StateError> {
     let mut changes: BTreeMap<u64, Vec<Arc<[u8]>>> = BTreeMap::new();
     let (mut rows, mut bytes, mut last) = (0, 0, after);
-    let mut seen_until = until;
+    let (mut seen_until, mut large) = (until, None);
     while last < seen_until {
-        let mut other_rows = 0;
+        let (mut other_rows, mut memory) = (0, 0);
         let bounds = (row_key(last + 1, 0), row_key(until, u32::MAX));
         let range = (Bound::Included(&bounds.0[..]), Bound::Included(&bounds.1[..]));
         try_scan(&*shared.store, Table::Revision, range, Order::Asc, |key, record| {
@@ -152,34 +156,58 @@ pub(super) fn history_step(shared: &StateShared, (after, until): (u64, u64), spa
                     seen_until = last;
                     return Ok(ControlFlow::Break(()));
                 }
-                (last, other_rows) = (revision, 0);
+                (last, other_rows, memory) = (revision, 0, 0);
             }
             rows += 1;
             if span.contains(Row::checked(revision, record)?.key) {
                 bytes += original_size(record);
-                changes.entry(revision).or_default().push(record.into());
+                memory += event_bytes(record);
+                if memory <= LARGE_BYTES {
+                    changes.entry(revision).or_default().push(record.into());
+                }
             } else {
                 other_rows += 1;
             }
-            Ok(break_if(other_rows > MAX_OTHER_ROWS))
+            Ok(break_if(other_rows > MAX_OTHER_ROWS || memory > LARGE_BYTES))
         })?;
-        if other_rows <= MAX_OTHER_ROWS {
+        if other_rows > MAX_OTHER_ROWS {
+            let mut found = Vec::new();
+            memory = 0;
+            visit_rows(shared, last, span, &mut rows, |row| {
+                (bytes, memory) = (bytes + original_size(&row), memory + event_bytes(&row));
+                found.push(row);
+                Ok(break_if(memory > LARGE_BYTES))
+            })?;
+            if !found.is_empty() {
+                changes.insert(last, found);
+            }
+        }
+        if memory > LARGE_BYTES {
+            changes.remove(&last);
+            (seen_until, large) = (last - 1, Some(last));
+        } else if other_rows <= MAX_OTHER_ROWS {
             break;
         }
-        let found = rows_of_large_revision(shared, last, span, &mut rows)?;
-        bytes += found.iter().map(|row| original_size(row)).sum::<usize>();
-        if !found.is_empty() {
-            changes.insert(last, found);
-        }
     }
-    Ok(HistoryStep { changes, seen_until })
+    Ok(HistoryStep {
+        changes,
+        seen_until,
+        large,
+    })
 }
 
-/// Returns the rows of a revision within a key range, from the index if that is cheaper. Adds the number of records read to `cost`.
-fn rows_of_large_revision(shared: &StateShared, revision: u64, span: &KeySpan, cost: &mut usize) -> Result<Vec<Arc<[u8]>>, StateError> {
+/// Calls `visit` with the rows of a revision within a key range, outside of the locks of the store. Uses the index if that is cheaper.
+/// Adds the number of records read from it to `cost`.
+pub(super) fn visit_rows(
+    shared: &StateShared,
+    revision: u64,
+    span: &KeySpan,
+    cost: &mut usize,
+    mut visit: impl FnMut(Arc<[u8]>) -> Result<ControlFlow<()>, StateError>,
+) -> Result<(), StateError> {
     let store = &*shared.store;
     let mut size = 0;
-    scan_revision(store, revision, Order::Desc, |position, _, _| {
+    scan_revision(store, revision, 0, Order::Desc, |position, _, _| {
         size = position as usize + 1;
         ControlFlow::Break(())
     })?;
@@ -187,12 +215,25 @@ fn rows_of_large_revision(shared: &StateShared, revision: u64, span: &KeySpan, c
     let note = |version: Version, _: &mut u64| positions.push(version.position);
     let is_complete = VersionScan::new(span).run(store, (revision - 1, &mut { revision }), &mut budget, note)?;
     *cost += size - budget;
-    let mut rows = Vec::new();
-    if !is_complete {
-        scan_revision(store, revision, Order::Asc, |_, key, record| {
-            rows.extend(span.contains(key).then(|| record.into()));
-            ControlFlow::Continue(())
-        })?;
+    if !is_complete || positions.len() > size / 2 {
+        let mut next = Some(0);
+        while let Some(from) = next.take() {
+            let (mut rows, mut bytes) = (Vec::new(), 0);
+            scan_revision(store, revision, from, Order::Asc, |position, key, record| {
+                if bytes >= BATCH_BYTES {
+                    next = Some(position);
+                } else if span.contains(key) {
+                    bytes += record.len();
+                    rows.push(record.into());
+                }
+                break_if(next.is_some())
+            })?;
+            for row in rows {
+                if visit(row)?.is_break() {
+                    return Ok(());
+                }
+            }
+        }
     } else if !positions.is_empty() {
         let overwritten = overwritten(shared, revision)?;
         let with_earlier = |last: u32| {
@@ -204,10 +245,12 @@ fn rows_of_large_revision(shared: &StateShared, revision: u64, span: &KeySpan, c
             let row = store.get(Table::Revision, &row_key(revision, position))?;
             let row = row.ok_or_else(|| missing_row(&Version::tombstone(revision, position)))?;
             Row::checked(revision, &row)?;
-            rows.push(row);
+            if visit(row)?.is_break() {
+                break;
+            }
         }
     }
-    Ok(rows)
+    Ok(())
 }
 
 /// Finds the overwritten rows of a revision with one scan for all watchers.
@@ -218,7 +261,7 @@ fn overwritten(shared: &StateShared, revision: u64) -> Result<Overwritten, State
     let epoch = shared.epoch();
     let mut last_rows: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
     let mut pairs = Vec::new();
-    scan_revision(&*shared.store, revision, Order::Desc, |position, key, _| {
+    scan_revision(&*shared.store, revision, 0, Order::Desc, |position, key, _| {
         let last = *last_rows.entry(key.to_vec()).or_insert(position);
         pairs.extend((last != position).then_some((last, position)));
         ControlFlow::Continue(())
@@ -233,14 +276,15 @@ fn overwritten(shared: &StateShared, revision: u64) -> Result<Overwritten, State
     Ok(pairs)
 }
 
-/// Calls `visit` with the position, the key and the record of each row of a revision.
+/// Calls `visit` with the position, the key and the record of each row of a revision from the position `from` on.
 fn scan_revision(
     store: &dyn KvStore,
     revision: u64,
+    from: u32,
     order: Order,
     mut visit: impl FnMut(u32, &[u8], &[u8]) -> ControlFlow<()>,
 ) -> Result<(), StateError> {
-    let bounds = (row_key(revision, 0), row_key(revision, u32::MAX));
+    let bounds = (row_key(revision, from), row_key(revision, u32::MAX));
     let range = (Bound::Included(&bounds.0[..]), Bound::Included(&bounds.1[..]));
     try_scan(store, Table::Revision, range, order, |key, record| {
         let (_, position) = split_row_key(key).ok_or_else(corrupt_row_key)?;

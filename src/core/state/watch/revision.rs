@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use super::large::LARGE_BYTES;
 use super::{Event, EventKind, PrevValues, RevisionEvents, WatchFilter};
 use crate::state::error::StateError;
 use crate::state::log::outcome::KeyValue;
@@ -88,13 +89,40 @@ impl Shareable {
         }
     }
 
+    /// Returns whether the events that pass the filter exceed [`LARGE_BYTES`]. Reads no value.
+    pub(super) fn is_large(&self, shared: &StateShared, filter: &WatchFilter, prev_values: PrevValues) -> Result<bool, StateError> {
+        let prev_bytes = match filter.loads_prev(prev_values) {
+            true => self.with_prev.get().map(RevisionEvents::prev_bytes),
+            false => Some(0),
+        };
+        if prev_bytes.is_some_and(|bytes| bytes + self.bytes + self.rows.len() * size_of::<Event>() <= LARGE_BYTES) {
+            return Ok(false);
+        }
+        let mut bytes = 0;
+        for row in self.selected(filter)? {
+            bytes += memory_of(shared, (self.revision, row), filter, prev_values)?;
+            if bytes > LARGE_BYTES {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the rows that pass the filter.
+    pub(super) fn selected(&self, filter: &WatchFilter) -> Result<impl Iterator<Item = &Arc<[u8]>>, StateError> {
+        let (all, some) = match self.select(filter)? {
+            Selection::All => (&self.rows[..], Vec::new()),
+            Selection::Some(indexes) => (&[][..], indexes),
+        };
+        Ok(all.iter().chain(some.into_iter().map(|index| &self.rows[index])))
+    }
+
     fn select(&self, filter: &WatchFilter) -> Result<Selection, StateError> {
-        let is_wanted = |is_delete| if is_delete { filter.deletes } else { filter.puts };
         if self.rows.len() <= FEW_ROWS {
             let mut passes = [false; FEW_ROWS];
             for (row, passes) in self.rows.iter().zip(&mut passes) {
                 let row = Row::checked(self.revision, row)?;
-                *passes = is_wanted(row.is_tombstone) && filter.span.contains(row.key);
+                *passes = filter.wants(row.is_tombstone) && filter.span.contains(row.key);
             }
             let indexes = (0..FEW_ROWS).filter(|index| passes[*index]);
             return Ok(self.selection(indexes.clone().count(), indexes));
@@ -105,7 +133,7 @@ impl Shareable {
             indexes
         });
         let [puts, deletes] = [false, true].map(|is_delete| {
-            if !is_wanted(is_delete) {
+            if !filter.wants(is_delete) {
                 return &[][..];
             }
             let from = &sorted[sorted.partition_point(|index| self.sort_key(*index) < (is_delete, &filter.span.start[..]))..];
@@ -146,6 +174,27 @@ impl Shareable {
         let kind = if is_tombstone { EventKind::Delete } else { EventKind::Put };
         Ok(Event { kind, kv, prev })
     }
+}
+
+/// Returns the memory of the event of a row, without a previous value.
+pub(super) fn event_bytes(record: &[u8]) -> usize {
+    size_of::<Event>() + original_size(record)
+}
+
+/// Returns the memory of the event of a row. The index has the size of its previous value.
+pub(super) fn memory_of(
+    shared: &StateShared,
+    (revision, record): (u64, &[u8]),
+    filter: &WatchFilter,
+    prev_values: PrevValues,
+) -> Result<usize, StateError> {
+    let mut bytes = event_bytes(record);
+    if filter.loads_prev(prev_values) {
+        let row = Row::checked(revision, record)?;
+        let before = kv::newest(&*shared.store, row.key, revision - 1, &mut Vec::new())?;
+        bytes += before.map_or(0, |version| row.key.len() + version.value_len as usize);
+    }
+    Ok(bytes)
 }
 
 /// The rows that pass a filter.

@@ -21,6 +21,7 @@ use super::services::{MAX_OPEN_BYTES, has_request_stream};
 use super::status::{Status, write_ok};
 use super::temporary::Method;
 use super::{Etcd, error, health};
+use crate::listener::SharesMemory;
 
 static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 static GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
@@ -103,6 +104,9 @@ impl Etcd {
         if let Some(authenticated) = authenticated {
             response.extensions_mut().insert(authenticated);
         }
+        if is_stream {
+            response.extensions_mut().insert(SharesMemory);
+        }
         if is_stream && is_accepted() {
             // The stream of a paused client stays open. Messages are produced only when the client reads.
             response.extensions_mut().insert(handlers.stream_write_timeout(name));
@@ -123,7 +127,7 @@ fn batch(name: &str, mut frames: Stream<Framed>) -> Stream<Bytes> {
         if let Some(held) = held.take() {
             return Poll::Ready(held);
         }
-        let Framed { head, mut shared } = match ready!(frames.as_mut().poll_next(cx)) {
+        let Framed { head, mut shared, .. } = match ready!(frames.as_mut().poll_next(cx)) {
             Some(Ok(first)) => first,
             last => return Poll::Ready(last.and_then(Result::err).map(Err)),
         };

@@ -15,7 +15,7 @@ use super::gzip::Gzip;
 use super::header::{pair, signed};
 use super::status::{Code, Status};
 use super::temporary::aborted_request;
-use crate::api::{Chunk, KeyShape, LargePage};
+use crate::api::{Changes, Chunk, KeyShape, LargePage};
 
 /// Size of the message prefix: compression flag and length.
 pub(super) const FRAME_HEAD: usize = 5;
@@ -97,12 +97,14 @@ pub(super) struct Framed {
     pub(super) head: Bytes,
     /// The end of the message, if it is large and other streams can send the same bytes. Otherwise empty.
     pub(super) shared: Bytes,
+    /// A large revision whose events are exactly `shared`.
+    pub(super) large: Option<Changes>,
 }
 
 impl From<Bytes> for Framed {
     fn from(head: Bytes) -> Framed {
-        let shared = Bytes::new();
-        Framed { head, shared }
+        let (shared, large) = (Bytes::new(), None);
+        Framed { head, shared, large }
     }
 }
 
@@ -114,6 +116,7 @@ impl Framed {
             false => Framed {
                 head: frame_with(message, &[], fields.len()),
                 shared: fields.clone(),
+                large: None,
             },
         }
     }

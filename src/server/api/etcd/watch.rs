@@ -17,6 +17,7 @@
 //! progress notification, from which it can resume.
 
 mod feed;
+pub(super) mod gateway;
 mod message;
 mod waiting;
 

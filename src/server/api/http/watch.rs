@@ -40,7 +40,7 @@ use super::span;
 use crate::api::{
     Api, Changes, CommandError, Encoded, Event, EventKind, KeyValue, PrevValues, RequestError, RevisionEvents, Watch, WatchFilter,
 };
-use crate::listener::{Background, WriteTimeout};
+use crate::listener::{Background, SharesMemory, WriteTimeout};
 
 static LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// An event stream sends its headers within this time, even without a leader.
@@ -171,6 +171,7 @@ pub(crate) fn respond_with(form: Form, body: Body) -> Response {
     let mut response = respond::stream(content_type, body);
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
     response.extensions_mut().insert(Background);
+    response.extensions_mut().insert(SharesMemory);
     // A stalled watcher occupies only its socket buffers, and catches up from history if it reads again within the TCP timeout.
     response.extensions_mut().insert(WriteTimeout(None));
     response
@@ -300,6 +301,7 @@ impl Feed {
                 }
             }
         };
+        let piece = changes.keep_for(piece);
         self.changes = (self.next_change < changes.len()).then_some(changes);
         piece
     }

@@ -25,7 +25,10 @@ impl Api {
         let _permit = self.watch_permit(&context.caller)?;
         let reader = self.0.access.read_on(&context.caller, Request::Key(key))?;
         let filter = WatchFilter::of(KeySpan::single(key));
-        let changed = match reader.watch(filter, after) {
+        let changed = match reader
+            .watch(filter, after)
+            .map(|watcher| watcher.with_loader(self.watch_loader(reader)))
+        {
             Ok(mut watcher) => tokio::select! {
                 changed = watcher.next() => changed.map(drop),
                 () = sleep_until(until) => {

@@ -2,6 +2,8 @@
 //!
 //! Events are produced on demand, so a client that does not read costs no memory or CPU time.
 
+mod large;
+
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -157,6 +159,7 @@ impl NewWatch {
                 (watcher, after, None)
             }
         };
+        let watcher = watcher.with_loader(self.permit.api.watch_loader(reader));
         Ok(Watch {
             permit: self.permit,
             caller: self.caller,

@@ -18,8 +18,9 @@ use crate::api::etcd::call::Head;
 use crate::api::etcd::message::ResponseFrames;
 use crate::api::etcd::status::Status;
 use crate::api::etcd::temporary::aborted_request;
+use crate::api::etcd::watch::gateway;
 use crate::api::etcd::{Etcd, error};
-use crate::listener::Background;
+use crate::listener::{Background, SharesMemory};
 
 /// Serves a streaming call. The response headers wait for the first message, so that an early error determines the HTTP status.
 pub(super) async fn serve(etcd: &Etcd, call: &RpcCall, head: Head<'_>, body: Body) -> Response {
@@ -46,17 +47,25 @@ pub(super) async fn serve(etcd: &Etcd, call: &RpcCall, head: Head<'_>, body: Bod
         first => first,
     };
     let descriptor = call.answer.clone();
-    let lines = stream::iter(first).chain(responses).map(move |answer| {
-        let written = answer.and_then(|frame| codec::write(descriptor.clone(), frame.into_contiguous()));
-        Ok::<Bytes, Infallible>(match written {
-            Ok(message) => [b"{\"result\":", &message[..], b"}\n"].concat().into(),
-            // An error is the last line of the stream.
-            Err(status) => failure(&status).into(),
-        })
+    // An error is the last line of the stream.
+    let line_of = move |frame: Bytes| match codec::write(descriptor.clone(), frame) {
+        Ok(message) => Bytes::from([b"{\"result\":", &message[..], b"}\n"].concat()),
+        Err(status) => failure(&status).into(),
+    };
+    let lines = stream::iter(first).chain(responses).flat_map(move |answer| {
+        let chunks = match answer {
+            Ok(frame) => match &frame.large {
+                Some(changes) => gateway::chunks(&frame, changes, &line_of),
+                None => vec![line_of(frame.into_contiguous())],
+            },
+            Err(status) => vec![failure(&status).into()],
+        };
+        stream::iter(chunks).map(Ok::<Bytes, Infallible>)
     });
     let mut response = document(StatusCode::OK, Body::from_stream(lines));
     // As in `/v1/watch`, a slow watcher catches up from the history.
     response.extensions_mut().insert(Background);
+    response.extensions_mut().insert(SharesMemory);
     if etcd.handlers.may_buffer_for(&head.caller()) {
         response.extensions_mut().insert(etcd.handlers.stream_write_timeout(&call.name));
     }

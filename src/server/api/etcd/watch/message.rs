@@ -25,6 +25,8 @@ pub(super) struct Message {
     pub(super) response: WatchResponse,
     /// The encoded events.
     pub(super) events: Bytes,
+    /// The batch, if it is a large revision and the message has all its events.
+    large: Option<Changes>,
 }
 
 impl From<WatchResponse> for Message {
@@ -32,6 +34,7 @@ impl From<WatchResponse> for Message {
         Message {
             response,
             events: Bytes::new(),
+            large: None,
         }
     }
 }
@@ -39,7 +42,11 @@ impl From<WatchResponse> for Message {
 impl Message {
     /// Encodes the response with its gRPC prefix.
     pub(super) fn frame(&self) -> Framed {
-        Framed::with_fields(&self.response, &self.events)
+        let mut framed = Framed::with_fields(&self.response, &self.events);
+        if !framed.shared.is_empty() {
+            framed.large.clone_from(&self.large);
+        }
+        framed
     }
 }
 
@@ -47,10 +54,15 @@ impl Message {
 pub(super) fn push(messages: &mut VecDeque<Message>, handlers: &Handlers, watch_id: i64, changes: &Changes, fragment: bool) {
     let revision = changes.last().map_or(0, |change| change.revision);
     let header = handlers.header(revision);
-    let events = || changes.iter().flat_map(|change| change.events.iter());
-    let all = changes.encoded().protobuf.get_or_init(|| encode(events())).clone();
+    // A recent revision keeps its encodings between two watchers. Its batch does not.
+    let encoded = match &changes[..] {
+        [change] if changes.is_large() => &change.encoded,
+        _ => changes.encoded(),
+    };
+    let events = changes.iter().flat_map(|change| change.events.iter());
+    let all = changes.keep_for(encoded.protobuf.get_or_init(|| encode(events)).clone());
     let chunks = if fragment && HEAD_BYTES + all.len() > CHUNK_BYTES {
-        split(events().map(|event| encode([event])))
+        split(all)
     } else {
         vec![all]
     };
@@ -63,6 +75,7 @@ pub(super) fn push(messages: &mut VecDeque<Message>, handlers: &Handlers, watch_
             ..WatchResponse::default()
         },
         events,
+        large: (last == 0 && changes.is_large()).then(|| changes.clone()),
     }));
 }
 
@@ -90,16 +103,18 @@ fn message(event: &api::Event) -> Event {
     }
 }
 
-/// Returns at least one fragment.
-fn split(events: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
-    let (mut chunks, mut chunk) = (Vec::new(), BytesMut::new());
-    for event in events {
-        if !chunk.is_empty() && HEAD_BYTES + chunk.len() + event.len() > CHUNK_BYTES {
-            chunks.push(chunk.split().freeze());
+/// Splits encoded events into at least one fragment, without a copy.
+fn split(mut events: Bytes) -> Vec<Bytes> {
+    let (mut chunks, mut len) = (Vec::new(), 0);
+    // Each event has a tag of one byte, and its length.
+    while let Some(Ok(message)) = events.get(len + 1..).map(prost::decode_length_delimiter) {
+        let event = 1 + prost::length_delimiter_len(message) + message;
+        if len > 0 && HEAD_BYTES + len + event > CHUNK_BYTES {
+            chunks.push(events.split_to(std::mem::take(&mut len)));
         }
-        chunk.extend_from_slice(&event);
+        len += event;
     }
-    chunks.push(chunk.freeze());
+    chunks.push(events);
     chunks
 }
 
@@ -110,14 +125,16 @@ mod tests {
     #[test]
     fn only_a_single_event_exceeds_the_fragment_size() {
         let sizes = |events: &[usize]| -> Vec<usize> {
-            split(events.iter().map(|bytes| vec![0; *bytes].into()))
-                .iter()
-                .map(Bytes::len)
-                .collect()
+            let mut all = Vec::new();
+            for bytes in events {
+                let head = 1 + prost::encoding::encoded_len_varint(*bytes as u64);
+                prost::encoding::bytes::encode(EVENTS, &vec![0_u8; bytes - head], &mut all);
+            }
+            split(all.into()).iter().map(Bytes::len).collect()
         };
         assert_eq!(sizes(&[]), [0]);
         assert_eq!(sizes(&[900_000, 900_000, 900_000, 900_000]), [1_800_000, 1_800_000]);
-        assert_eq!(sizes(&[3_000_000, 1, 1, 3_000_000]), [3_000_000, 2, 3_000_000]);
+        assert_eq!(sizes(&[3_000_000, 2, 2, 3_000_000]), [3_000_000, 4, 3_000_000]);
         assert_eq!(sizes(&[CHUNK_BYTES / 2, CHUNK_BYTES / 2]), [CHUNK_BYTES / 2, CHUNK_BYTES / 2]);
     }
 }

@@ -6,6 +6,7 @@ use clap::Args;
 use metcd_client::v1::EventKind;
 use metcd_client::{ClientError, HistoryOptions, Range};
 
+use super::history::one_change;
 use crate::cli::CliError;
 use crate::cli::changes::batch::has_revision;
 use crate::cli::changes::compare::{Difference, readable_ranges};
@@ -67,13 +68,9 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
                     "a key has changed since revision {revision}, so nothing was written"
                 )));
             }
-            Attempt::TooLarge(error) => {
-                return Err(CliError::Failed(format!(
-                    "the revert does not fit into one transaction: {error}. Raise the limit, or use \
-                     `metcd{} restore --revision {} --delete-new --prefix PREFIX`, which also undoes all later changes of that prefix",
-                    session.flags,
-                    revision - 1
-                )));
+            Attempt::TooLarge(excess) => {
+                let cause = excess.with_advice(&restore_advice(&session, revision));
+                return Err(CliError::Failed(format!("the revert does not fit into one transaction: {cause}")));
             }
         }
     }
@@ -88,6 +85,14 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
             "{count} keys are not reverted: the message above names the keys and the remedy"
         ))),
     }
+}
+
+fn restore_advice(session: &Session, revision: u64) -> String {
+    format!(
+        "use `metcd{} restore --revision {} --delete-new --prefix PREFIX`, which also undoes all later changes of that prefix",
+        session.flags,
+        revision - 1
+    )
 }
 
 /// Reads all keys of a revision. Also returns the readable ranges that contain them.
@@ -105,6 +110,21 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
             Err(error) if error.code() == Some("permission_denied") && !is_restricted => {
                 (ranges, is_restricted) = (readable_ranges(session).await?, true);
                 continue;
+            }
+            Err(error) if matches!(error.code(), Some("revision_too_large" | "response_too_large" | "quota_exceeded")) => {
+                // If the revision has not changed this range, the page starts with an earlier one.
+                let without_values = HistoryOptions {
+                    before: options.before,
+                    ..one_change()
+                };
+                let page = session.client.history(&range, &without_values).await;
+                if page.is_ok_and(|page| page.changes.iter().all(|change| change.revision != revision)) {
+                    continue;
+                }
+                return Err(CliError::Failed(format!(
+                    "revision {revision} is too large for a revert, so nothing was written: {}",
+                    restore_advice(session, revision)
+                )));
             }
             page => page?.changes,
         };
@@ -162,12 +182,12 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
 }
 
 fn not_covered(revision: u64, error: ClientError) -> CliError {
-    let cause = match error.code() {
-        Some("compacted") => format!("the state before it is only in backups: {error}"),
-        Some("unknown_parameter") => "with members before 0.9.0, the user needs read permission for all keys".to_owned(),
-        _ => return error.into(),
-    };
-    CliError::Failed(format!("cannot revert revision {revision}: {cause}"))
+    if error.code() != Some("compacted") {
+        return error.into();
+    }
+    CliError::Failed(format!(
+        "cannot revert revision {revision}: the state before it is only in backups: {error}"
+    ))
 }
 
 /// Fails if one of the keys has changed after the revision. Only the history shows a key that was created and deleted again.

@@ -23,6 +23,15 @@ pub(in crate::state) const STEP: usize = 1000;
 /// The memory of a selected key without its bytes, including the copies in the sort and in the listing.
 pub(in crate::state) const CHOSEN_KEY_BYTES: u64 = 350;
 
+/// Fails if a read needs more memory than it may use.
+pub(in crate::state) fn check_memory(bytes: u64, max_bytes: u64) -> Result<(), StoreError> {
+    if bytes > max_bytes {
+        let (what, source) = ("selecting keys".into(), std::io::ErrorKind::OutOfMemory.into());
+        return Err(StoreError::Io { what, source });
+    }
+    Ok(())
+}
+
 /// The newest version of a key that a batch has written.
 pub(in crate::state) struct Pending {
     pub(in crate::state) version: Version,
@@ -62,6 +71,8 @@ pub(in crate::state) struct Keyspace<'a> {
     pub(in crate::state) gaps: &'a Gaps,
     /// Reports progress during a long scan.
     pub(in crate::state) pulse: &'a dyn Fn(),
+    /// Ends a read before its next range or row. Apply never stops.
+    pub(in crate::state) must_stop: &'a dyn Fn() -> bool,
     /// The memory for selected keys. Apply has no limit, because its results must not depend on the member.
     pub(in crate::state) max_bytes: u64,
 }
@@ -119,6 +130,15 @@ impl<'a> Keyspace<'a> {
         Ok(kv)
     }
 
+    /// Like [`load`](Self::load), but keeps no decompressed copy.
+    pub(in crate::state) fn load_once(&self, current: &Current) -> Result<KeyValue, StateError> {
+        key_value(current.version.revision, &share(self.row(current)?))
+    }
+
+    fn check_stop(&self) -> Result<(), StateError> {
+        if (self.must_stop)() { Err(StateError::Stopped) } else { Ok(()) }
+    }
+
     /// Loads the keys, without their values if `keys_only` is set.
     pub(in crate::state) fn load_all(&self, keys: Vec<(Bytes, Current)>, keys_only: bool) -> Result<Vec<KeyValue>, StateError> {
         let load = |(key, current): (Bytes, Current)| match keys_only {
@@ -129,6 +149,7 @@ impl<'a> Keyspace<'a> {
     }
 
     fn row(&self, current: &Current) -> Result<Arc<[u8]>, StateError> {
+        self.check_stop()?;
         match &current.row {
             Some(row) => Ok(row.clone()),
             None => kv::row_of(self.store, &current.version)?.ok_or_else(|| missing_row(&current.version)),
@@ -151,6 +172,7 @@ impl<'a> Keyspace<'a> {
     /// on batch boundaries.
     pub(in crate::state) fn count_within(&self, span: &KeySpan, max: u64) -> Result<u64, StateError> {
         (self.pulse)();
+        self.check_stop()?;
         let replaced = self.changed_in(span).filter(|(_, pending)| pending.is_live_in_store).count() as u64;
         let pending = self.changed_in(span).filter(|(_, pending)| !pending.version.is_tombstone).count() as u64;
         let in_store = self
@@ -161,6 +183,7 @@ impl<'a> Keyspace<'a> {
 
     /// The first `limit` live keys of the span in order.
     pub(in crate::state) fn list(&self, span: &KeySpan, is_descending: bool, limit: usize) -> Result<Vec<(Bytes, Current)>, StateError> {
+        self.check_stop()?;
         // Stored versions of changed keys are stale, so read one extra key per change.
         let from_store = limit.saturating_add(self.changed_in(span).count());
         let from_store = from_store.min(usize::try_from(self.max_bytes / CHOSEN_KEY_BYTES + 1).unwrap_or(usize::MAX));
@@ -170,7 +193,7 @@ impl<'a> Keyspace<'a> {
             counts: Some(self.counts),
         };
         let hits = kv::collect(|visit| self.gaps.walk(index, span, is_descending, visit), from_store, self.pulse)?;
-        self.check_memory(hits.len() as u64 * CHOSEN_KEY_BYTES)?;
+        check_memory(hits.len() as u64 * CHOSEN_KEY_BYTES, self.max_bytes)?;
         let untouched = hits.into_iter().filter(|hit| !self.changed.contains_key(&hit.key[..]));
         let mut keys: Vec<(Bytes, Current)> = untouched
             .map(|Hit { key, version }| (Bytes::from(key), Current { version, row: None }))
@@ -180,14 +203,6 @@ impl<'a> Keyspace<'a> {
         keys.sort_unstable_by(|(a, _), (b, _)| if is_descending { b.cmp(a) } else { a.cmp(b) });
         keys.truncate(limit);
         Ok(keys)
-    }
-
-    fn check_memory(&self, bytes: u64) -> Result<(), StoreError> {
-        if bytes > self.max_bytes {
-            let (what, source) = ("selecting keys".into(), std::io::ErrorKind::OutOfMemory.into());
-            return Err(StoreError::Io { what, source });
-        }
-        Ok(())
     }
 
     /// Selects keys from `span`.
@@ -218,7 +233,7 @@ impl<'a> Keyspace<'a> {
             let known = keys.len();
             keys.extend(step.into_iter().filter(wanted));
             bytes += choice.memory_of(&keys[known..]);
-            self.check_memory(bytes)?;
+            check_memory(bytes, self.max_bytes)?;
             if is_last || keys.len() / 2 > choice.limit.max(STEP) {
                 self.sort(&mut keys, choice)?;
                 more |= keys.len() > choice.limit;

@@ -5,11 +5,19 @@ use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy, Txn};
 use crate::state::log::outcome::{CommandError, KeyValue, Success, TxnResult};
 use crate::state::mvcc::gaps::Gaps;
-use crate::state::mvcc::keyspace::{Changed, Decompressed, Keyspace};
+use crate::state::mvcc::keyspace::{Changed, Decompressed, Keyspace, check_memory};
 use crate::state::mvcc::kv::Hit;
 use crate::state::mvcc::row::{key_value, share};
 use crate::state::mvcc::rows::rows_of;
 use crate::state::mvcc::txn::{self, Bounds, Puts, Stop};
+
+/// Like a page of a list, a response up to this size is also possible on a full member.
+const UNCHECKED_BYTES: u64 = 16 << 20;
+/// A response exists as key-values, which exceed the size of short ones, and in its encoding.
+const RESPONSE_COPIES: u64 = 3;
+
+/// The revision and the result of a read-only transaction.
+pub type TxnRead = (u64, Result<Success, CommandError>);
 
 /// Parameters of a range read.
 #[derive(Debug, Clone, PartialEq)]
@@ -100,16 +108,26 @@ impl StateReader {
     }
 
     /// Executes a read-only transaction. Returns the revision of the read and the result.
-    pub fn read_txn(&self, txn: &Txn) -> Result<(u64, Result<Success, CommandError>), ReadError> {
+    pub fn read_txn(&self, txn: &Txn) -> Result<TxnRead, ReadError> {
+        self.read_txn_if(txn, &|| false, &mut |_| true)
+    }
+
+    /// Like [`read_txn`](Self::read_txn), but fails with [`StateError::Stopped`] when `must_stop` is true. `admit` gets the size of the
+    /// response before it is loaded. If it returns `false`, the result has no responses.
+    pub fn read_txn_if(&self, txn: &Txn, must_stop: &dyn Fn() -> bool, admit: &mut dyn FnMut(u64) -> bool) -> Result<TxnRead, ReadError> {
         let pin = self.pin(None)?;
-        let result = self.read_txn_at(txn, pin.revision);
+        let nothing = Default::default();
+        let keys = Keyspace {
+            must_stop,
+            ..self.keys_at(pin.revision, &nothing)
+        };
+        let result = self.read_txn_in(keys, txn, admit);
         pin.check()?;
         Ok((pin.revision, Stop::split(result)?))
     }
 
-    fn read_txn_at(&self, txn: &Txn, at: u64) -> Result<Success, Stop> {
-        let nothing = Default::default();
-        let keys = self.keys_at(at, &nothing);
+    fn read_txn_in(&self, keys: Keyspace<'_>, txn: &Txn, admit: &mut dyn FnMut(u64) -> bool) -> Result<Success, Stop> {
+        let at = keys.at;
         let mut bounds = Bounds::of(txn);
         let path = txn::decide(keys, txn, &mut bounds)?;
         let operations = path.operations();
@@ -119,10 +137,15 @@ impl StateReader {
             Ok(pin) => pin,
             Err(ReadError::Compacted { compacted_revision }) => return Err(CommandError::Compacted { compacted_revision }.into()),
             Err(ReadError::FutureRevision { current, .. }) => return Err(CommandError::FutureRevision { current }.into()),
+            Err(ReadError::RevisionTooLarge { max_value_bytes: max, .. }) => return Err(CommandError::ResponseTooLarge { max }.into()),
             Err(ReadError::State(error)) => return Err(error.into()),
         };
         txn::check_reads(keys, &operations, &Puts::of(&operations), &mut bounds)?;
-        let responses = txn::read(keys, &path)?;
+        let bytes = bounds.response_bytes();
+        if bytes > UNCHECKED_BYTES {
+            check_memory(RESPONSE_COPIES * bytes, self.max_selected_bytes).map_err(StateError::from)?;
+        }
+        let responses = if admit(bytes) { txn::read(keys, &path)? } else { Vec::new() };
         Ok(Success::Txn(TxnResult {
             succeeded: path.succeeded,
             responses,
@@ -154,6 +177,7 @@ impl StateReader {
             decompressed,
             gaps,
             pulse: &|| {},
+            must_stop: &|| false,
             max_bytes: self.max_selected_bytes,
         }
     }

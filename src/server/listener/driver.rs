@@ -41,6 +41,7 @@ pub(super) async fn drive<C: GracefulConnection<Error: Debug>>(
     let mut others = Others::default();
     poll_fn(|cx| {
         let mut polled = Poll::Pending;
+        let mut lacks_turn = false;
         if activity.http2.is_set() {
             // Each response has its own task, which wakes this one. All ready tasks run first, so that they share one write.
             // Without such a task, the yield would only wake another worker thread.
@@ -56,6 +57,8 @@ pub(super) async fn drive<C: GracefulConnection<Error: Debug>>(
             // Watches take turns, so that they do not delay other requests. A turn is one poll, which ends when the buffers are full.
             turn.set(shared.turns.acquire());
             polled = connection.as_mut().poll(cx);
+        } else {
+            lacks_turn = true;
         }
 
         if polled.is_pending() && shutdown.begins(cx) {
@@ -77,7 +80,9 @@ pub(super) async fn drive<C: GracefulConnection<Error: Debug>>(
             cx.waker().wake_by_ref();
         }
 
-        if activity.is_evictable.is_set()
+        // A connection that waits for its turn sends nothing, even if its client reads.
+        if !lacks_turn
+            && activity.is_evictable.is_set()
             && let Some(eviction) = &mut *activity.eviction.lock()
             && eviction.as_mut().poll(cx).is_ready()
         {

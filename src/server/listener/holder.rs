@@ -14,6 +14,9 @@ use tokio::time::sleep;
 use super::activity::Activity;
 use super::budget::{CHECK_INTERVAL, Charge, PATIENCE};
 
+/// The pause after which a response also loses memory that only slows other responses down. No TCP timeout ends a paused HTTP/2 stream.
+const MAX_PAUSE: Duration = Duration::from_secs(120);
+
 tokio::task_local! {
     /// The response whose body is being polled.
     static POLLED: Arc<Holder>;
@@ -97,7 +100,7 @@ impl Holder {
                     true => unread + CHECK_INTERVAL,
                     false => Duration::ZERO,
                 };
-                if unread >= PATIENCE && self.holds(Charge::is_needed) {
+                if (unread >= PATIENCE && self.holds(Charge::is_needed)) || (unread >= MAX_PAUSE && self.holds(Charge::is_scarce)) {
                     return;
                 }
             }

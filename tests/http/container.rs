@@ -174,3 +174,30 @@ fn first_process_collects_orphans() {
     });
     until("the orphan is collected", || !Path::new(&format!("/proc/{pid}")).exists());
 }
+
+mod watches {
+    use super::*;
+
+    #[test]
+    #[ignore = "extended: needs unshare and namespaces"]
+    fn a_revision_above_the_free_memory_ends_its_watch() {
+        if !has_namespaces() {
+            return;
+        }
+        let member = Container::start(1024, |client, peer| serve_args(client, peer).to_vec());
+        let value = large_value();
+        for number in 0..17 {
+            member.json(&format!("PUT /large{number}"), &value);
+        }
+        member.json("DELETE /v1/kv?prefix=large", "");
+        let deletion = member.json("GET /status", "")["revision"].take();
+        set_limit(member.dir.path(), TINY_MIB);
+        until("the new limit applies", || !member.accepts_writes());
+        let (_, events) = member.ask(&format!("GET /v1/watch?prefix=large&prev=true&from_revision={deletion}"), "");
+        assert!(
+            events.contains("quota_exceeded") && events.contains("the changes of one revision"),
+            "{events:.500}"
+        );
+        assert!(!events.contains("event: change"), "{events:.500}");
+    }
+}

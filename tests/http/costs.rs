@@ -170,6 +170,8 @@ fn table(Aged { lease, deletion, queue, last, lock_token, election_token, leader
         row("Maintenance/Hash", Grpc(json!({})), 0, 16, 3 * RECORDS),
         row("Maintenance/HashKV", Grpc(json!({"revision": queue})), 0, 16, 3 * RECORDS),
         row("GET /v1/usage", http("/v1/usage?prefix=&depth=2&limit=1000"), 200, 16, 2 * RECORDS),
+        // A revision is never split, so a watch has its events and their encoding. The next request waits while they are freed.
+        row("GET /v1/watch", Stream(format!("/v1/watch?prefix=gone/&prev=true&from_revision={deletion}"), Vec::new(), "gone/099"), 200, 2 * BIG_VALUES as usize + 32, 10 * BIG_VALUES),
         row("GET /v1/top", http("/v1/top?prefix=&wait=100ms"), 200, 16, FEW),
         row("GET /status", http("/status"), 200, 16, 1000),
         row("GET /metrics", http("/metrics"), 200, 16, 1000),

@@ -611,7 +611,8 @@ impl Requested {
 fn a_large_revision_is_measured_first_and_loaded_once_for_all_positions() {
     let mut node = Node::new();
     put_many(&mut node, b"a/small", 2);
-    put_large(&mut node, 500);
+    // Too large for the cache of batches.
+    put_large(&mut node, 5000);
     node.put(b"a/small", b"");
     let requested = Requested::default();
     let mut watchers = [1, 2, 3].map(|after| requested.watch(&node, prefix(b"a/"), after));
@@ -622,7 +623,7 @@ fn a_large_revision_is_measured_first_and_loaded_once_for_all_positions() {
     assert_eq!((watchers[0].position(), watchers[0].mark().delivered_revision()), (3, 3));
     let large = requested.only();
     assert!(
-        large.reads_store() && (500_000..700_000).contains(&large.measure()),
+        large.reads_store() && (5_000_000..7_000_000).contains(&large.measure()),
         "{}",
         large.measure()
     );
@@ -630,7 +631,7 @@ fn a_large_revision_is_measured_first_and_loaded_once_for_all_positions() {
     drop(large);
     let batches = watchers.each_mut().map(take);
     let late = take(&mut requested.watch(&node, prefix(b"a/"), 3));
-    assert_eq!((revisions(&late), late[0].events.len()), (vec![4], 500));
+    assert_eq!((revisions(&late), late[0].events.len()), (vec![4], 5000));
     assert!(batches.iter().all(|batch| Arc::ptr_eq(&batch[0].events, &late[0].events)));
     assert_eq!(revisions(&drain(&mut watchers[0])), [5]);
     let events = Arc::downgrade(&late[0].events);
@@ -718,5 +719,54 @@ fn large_revisions_have_the_events_of_the_history_for_each_filter() {
             );
             assert_eq!(watcher.position(), 6);
         }
+    }
+}
+
+#[test]
+fn watchers_that_pass_a_large_revision_one_after_another_share_its_batch() {
+    let mut node = Node::new();
+    let requested = Requested::default();
+    let [mut first, mut second] = [1, 1].map(|after| requested.watch(&node, prefix(b"a/"), after));
+    put_large(&mut node, 500);
+    assert_eq!(drain(&mut first), []);
+    requested.only().load();
+    let events = Arc::downgrade(&take(&mut first)[0].events);
+    let changes = take(&mut second);
+    assert!(Arc::ptr_eq(&changes[0].events, &events.upgrade().unwrap()));
+    assert!(changes.is_large() && requested.only().measure() > 500_000, "its use is counted");
+}
+
+#[test]
+fn each_watcher_fails_before_a_rejected_revision_and_a_new_one_tries_again() {
+    let mut node = Node::new();
+    let requested = Requested::default();
+    put_large(&mut node, 500);
+    node.put(b"a/later", b"");
+    let mut watchers = [1, 1].map(|after| requested.watch(&node, prefix(b"a/"), after));
+    assert!(watchers.iter_mut().all(|watcher| drain(watcher).is_empty()));
+    requested.only().reject();
+    let mut new = requested.watch(&node, prefix(b"a/"), 1);
+    assert_eq!(drain(&mut new), []);
+    requested.only().load();
+    assert_eq!(revisions(&drain(&mut new)), [2, 3]);
+    for watcher in &mut watchers {
+        assert!(watcher.next().now_or_never().unwrap().is_err());
+        assert_eq!(watcher.position(), 1);
+    }
+}
+
+#[test]
+fn only_previous_values_make_a_live_revision_read_values() {
+    let mut node = Node::new();
+    let requested = Requested::default();
+    let mut watcher = requested.watch(&node, everything(true), 1);
+    for is_overwritten in [false, true] {
+        put_large(&mut node, 500);
+        assert_eq!(drain(&mut watcher), []);
+        let large = requested.only();
+        assert_eq!((large.reads_rows(), large.reads_values()), (false, is_overwritten));
+        assert!((10_001..15_000).contains(&large.measure_up_to(10_000)));
+        large.load();
+        assert_eq!(take(&mut watcher)[0].events.len(), 1000);
     }
 }

@@ -194,6 +194,9 @@ impl Hub {
 
     /// Caches a batch for the other watchers of the group.
     pub(in crate::state) fn keep(&mut self, group: &Arc<Group>, taken: CachedBatch) {
+        if taken.bytes > CACHED_BYTES {
+            return;
+        }
         self.taken_bytes += taken.bytes;
         self.taken.push_back((group.clone(), taken));
         while self.taken.len() > CACHED_BATCHES || self.taken_bytes > CACHED_BYTES {
@@ -204,7 +207,8 @@ impl Hub {
 
     /// Returns a cached batch of the group that starts after revision `after`.
     pub(in crate::state) fn taken(&self, group: &Arc<Group>, state: &GroupState, after: u64, filter: EventOptions) -> Option<&CachedBatch> {
-        let is_meant = |(of, taken): &&(Arc<Group>, CachedBatch)| taken.after == after && taken.filter == filter && Arc::ptr_eq(of, group);
+        let is_meant =
+            |(of, taken): &&(Arc<Group>, CachedBatch)| taken.after == Some(after) && taken.filter == filter && Arc::ptr_eq(of, group);
         let (_, taken) = self.taken.iter().rev().find(is_meant)?;
         let is_all = state.revisions.back().is_none_or(|last| *last <= taken.until);
         let is_enough = taken.changes.len() >= ENOUGH_CHANGES || taken.bytes >= ENOUGH_BYTES;

@@ -135,6 +135,14 @@ impl Batch {
         let encoded = Encoded::default();
         Arc::new(Batch { changes, encoded })
     }
+
+    /// Returns the approximate size of the events.
+    fn bytes(&self) -> usize {
+        let events = self.changes.iter().flat_map(|change| change.events.iter());
+        events
+            .map(|event| event.kv.key.len() + event.kv.value.len() + event.prev_bytes() + 64)
+            .sum()
+    }
 }
 
 impl Changes {
@@ -229,8 +237,8 @@ impl EventOptions {
 /// A batch cached for other watchers of the group at the same position.
 #[derive(Clone)]
 pub(super) struct CachedBatch {
-    /// Exclusive start revision.
-    pub(super) after: u64,
+    /// Exclusive start revision. `None` for a [`large`] revision, which watchers find through their group, so that its use is counted.
+    pub(super) after: Option<u64>,
     /// Inclusive end revision.
     pub(super) until: u64,
     pub(super) filter: EventOptions,
@@ -454,12 +462,9 @@ impl Watcher {
 
     /// Caches the batch for watchers at the same position.
     fn share(&self, epoch: Epoch, after: u64, changes: &Changes) {
-        let events = changes.iter().flat_map(|change| change.events.iter());
         let taken = CachedBatch {
-            bytes: events
-                .map(|event| event.kv.key.len() + event.kv.value.len() + event.prev_bytes() + 64)
-                .sum(),
-            after,
+            bytes: changes.batch.bytes(),
+            after: Some(after),
             until: self.position,
             filter: EventOptions::of(&self.filter, self.prev_values),
             changes: changes.clone(),
@@ -559,7 +564,7 @@ impl Watcher {
                     Err(error) => return Err(error),
                 },
             };
-            if change.is_large(&self.shared, &self.filter, self.prev_values)? {
+            if self.is_large(&change)? {
                 return Ok(self.stop_before(revision, Some(change), changes));
             }
             let events = change.filtered(&self.shared, &self.filter, self.prev_values)?;
@@ -581,7 +586,7 @@ impl Watcher {
                 return Ok(changes);
             }
             let change = Shareable::new(revision, rows);
-            if change.is_large(&self.shared, &self.filter, self.prev_values)? {
+            if self.is_large(&change)? {
                 return Ok(self.stop_before(revision, Some(Arc::new(change)), changes));
             }
             let events = change.filtered(&self.shared, &self.filter, self.prev_values)?;

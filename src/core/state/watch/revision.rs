@@ -89,14 +89,24 @@ impl Shareable {
         }
     }
 
-    /// Returns whether the events that pass the filter exceed [`LARGE_BYTES`]. Reads no value.
-    pub(super) fn is_large(&self, shared: &StateShared, filter: &WatchFilter, prev_values: PrevValues) -> Result<bool, StateError> {
+    /// Returns whether the events that pass the filter exceed [`LARGE_BYTES`]. Reads no value. `is_known` tells whether another watcher
+    /// has found that they do.
+    pub(super) fn is_large(
+        &self,
+        shared: &StateShared,
+        filter: &WatchFilter,
+        prev_values: PrevValues,
+        is_known: impl FnOnce() -> bool,
+    ) -> Result<bool, StateError> {
         let prev_bytes = match filter.loads_prev(prev_values) {
             true => self.with_prev.get().map(RevisionEvents::prev_bytes),
             false => Some(0),
         };
         if prev_bytes.is_some_and(|bytes| bytes + self.bytes + self.rows.len() * size_of::<Event>() <= LARGE_BYTES) {
             return Ok(false);
+        }
+        if is_known() {
+            return Ok(true);
         }
         let mut bytes = 0;
         for row in self.selected(filter)? {
@@ -163,17 +173,21 @@ impl Shareable {
     fn event(&self, shared: &StateShared, index: usize, want_prev: bool, prev_values: PrevValues) -> Result<Event, StateError> {
         work::step();
         let record = share(self.rows[index].clone());
-        let is_tombstone = Row::checked(self.revision, &record)?.is_tombstone;
+        let row = Row::checked(self.revision, &record)?;
         let kv = key_value(self.revision, &record)?;
-        // A newly created key has no previous value, even if the same revision deleted it first.
-        let prev = if want_prev && (is_tombstone || kv.create_revision != self.revision) {
+        let prev = if want_prev && has_prev(self.revision, &row) {
             previous(shared, self, &kv.key, prev_values)?
         } else {
             None
         };
-        let kind = if is_tombstone { EventKind::Delete } else { EventKind::Put };
+        let kind = if row.is_tombstone { EventKind::Delete } else { EventKind::Put };
         Ok(Event { kind, kv, prev })
     }
+}
+
+/// A newly created key has no previous value, even if the same revision deleted it first.
+pub(super) fn has_prev(revision: u64, row: &Row<'_>) -> bool {
+    row.is_tombstone || row.create_revision != revision
 }
 
 /// Returns the memory of the event of a row, without a previous value.
@@ -189,8 +203,8 @@ pub(super) fn memory_of(
     prev_values: PrevValues,
 ) -> Result<usize, StateError> {
     let mut bytes = event_bytes(record);
-    if filter.loads_prev(prev_values) {
-        let row = Row::checked(revision, record)?;
+    let row = Row::checked(revision, record)?;
+    if filter.loads_prev(prev_values) && has_prev(revision, &row) {
         let before = kv::newest(&*shared.store, row.key, revision - 1, &mut Vec::new())?;
         bytes += before.map_or(0, |version| row.key.len() + version.value_len as usize);
     }

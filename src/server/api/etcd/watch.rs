@@ -173,8 +173,8 @@ impl Session {
             self.interrupt(status);
         } else if let RequestError::State(CommandError::Compacted { compacted_revision }) = rejection {
             self.cancel(id, compacted_revision, "");
-        } else if let RequestError::State(CommandError::Auth(_)) = rejection {
-            self.cancel(id, 0, &not_permitted(rejection));
+        } else if let RequestError::State(CommandError::Auth(_)) | RequestError::Shortage(_) = rejection {
+            self.cancel(id, 0, &cancel_reason(rejection));
         } else if let RequestError::Unavailable(Unavailable::ShuttingDown) = rejection {
             self.interrupt(error::of(rejection));
         } else {
@@ -338,7 +338,7 @@ impl Session {
             {
                 self.interrupt(status);
             } else {
-                self.refuse(&not_permitted(rejection));
+                self.refuse(&cancel_reason(rejection));
             }
         } else {
             self.end_with(error::of(rejection));
@@ -471,7 +471,7 @@ impl Session {
 }
 
 /// Formats a cancel reason in the syntax that clients parse.
-fn not_permitted(rejection: RequestError) -> String {
+fn cancel_reason(rejection: RequestError) -> String {
     let status = error::of(rejection);
     format!("rpc error: code = {} desc = {}", status.code.name(), status.message)
 }

@@ -108,9 +108,8 @@ pub(crate) fn headers(headers: &HeaderMap) {
     }
     let _ = negotiate(headers, Form::Json, Form::Ndjson);
     let _ = negotiate(headers, Form::Raw, Form::Json);
-    if let Ok(Some(after)) = watch::resume_point(headers, None, 1) {
+    if let Ok(Some(after)) = watch::resume_point(headers, None) {
         let text = headers.get("last-event-id").and_then(|id| id.to_str().ok());
-        let id: u64 = text.and_then(|id| id.parse().ok()).unwrap_or_default();
-        assert!(id == after || id > u64::MAX / 4);
+        assert_eq!(text.and_then(|id| id.parse().ok()), Some(after));
     }
 }

@@ -109,7 +109,7 @@ pub(crate) async fn watch(State(api): State<Api>, caller: Reader, Query(options)
         keys_only,
         initial,
     } = options;
-    let resumed = resume_point(&headers, from_revision, api.cluster_id())?;
+    let resumed = resume_point(&headers, from_revision)?;
     let form = negotiate(&headers, Form::EventStream, Form::Ndjson);
     let format = Format {
         form,
@@ -125,7 +125,10 @@ pub(crate) async fn watch(State(api): State<Api>, caller: Reader, Query(options)
         }
         false => api.watch(&context, filter, resumed)?,
     };
-    let watch = watch.with_prev_values(prev_values);
+    let mut watch = watch.with_prev_values(prev_values);
+    if headers.contains_key(&LAST_EVENT_ID) {
+        watch = watch.with_decoder(event_id::revision);
+    }
     if form == Form::Ndjson {
         watch.ready(context.deadline, context.stages).await?;
     } else if let Err(failed) = watch
@@ -177,16 +180,16 @@ pub(crate) fn respond_with(form: Form, body: Body) -> Response {
     response
 }
 
-/// Returns the revision to resume after. `Last-Event-ID` overrides `from_revision`, because a reconnecting browser repeats the original
-/// URL.
-pub(super) fn resume_point(headers: &HeaderMap, from_revision: Option<u64>, cluster: u64) -> Result<Option<u64>, ApiError> {
+/// Returns the revision or the event ID to resume after. `Last-Event-ID` overrides `from_revision`, because a reconnecting browser repeats
+/// the original URL.
+pub(super) fn resume_point(headers: &HeaderMap, from_revision: Option<u64>) -> Result<Option<u64>, ApiError> {
     if headers.get_all(&LAST_EVENT_ID).iter().count() > 1 {
         return Err(invalid("`Last-Event-ID` is given twice"));
     }
     match headers.get(&LAST_EVENT_ID) {
         Some(id) => {
             let id = decimal(id.as_bytes()).ok_or_else(|| invalid("`Last-Event-ID` must be the `id` of an event, or a revision"))?;
-            Ok(Some(event_id::revision(cluster, id)))
+            Ok(Some(id))
         }
         None => Ok(from_revision.map(|revision| revision - 1)),
     }

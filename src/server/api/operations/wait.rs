@@ -43,7 +43,11 @@ impl Api {
         match changed {
             // After a compaction the changes are unknown, so return the current value.
             Ok(()) | Err(ReadError::Compacted { .. }) => self.reread(&context.caller, key).map(Some),
-            Err(error) => Err(error.into()),
+            Err(error) => match FailedRequest::from(error) {
+                // The event does not fit into the memory, but shows that the key has changed.
+                failed if failed.rejection.lacks_memory() => self.reread(&context.caller, key).map(Some),
+                failed => Err(failed),
+            },
         }
     }
 

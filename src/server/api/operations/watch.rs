@@ -7,6 +7,7 @@ mod large;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use metcd_core::resources::Shortage;
 use metcd_core::state::command::KeySpan;
 use metcd_core::state::outcome::KeyValue;
 use metcd_core::state::reader::{RangeQuery, ReadError, StateReader};
@@ -34,6 +35,8 @@ pub(crate) struct NewWatch {
     consistency: Consistency,
     filter: WatchFilter,
     after: Option<u64>,
+    /// See [`with_decoder`](Self::with_decoder).
+    decode: fn(u64, u64) -> u64,
     /// `after` may be a future revision.
     is_ahead: bool,
     prev_values: PrevValues,
@@ -86,6 +89,7 @@ impl Api {
             consistency: context.consistency,
             filter,
             after,
+            decode: |_, revision| revision,
             is_ahead: false,
             prev_values: PrevValues::Loaded,
             charge: None,
@@ -112,6 +116,16 @@ impl Api {
 }
 
 impl NewWatch {
+    /// Makes `after` an ID, which `decode` turns into a revision with the ID of the cluster. A new member gets that ID only while the watch
+    /// waits for its start.
+    pub(crate) fn with_decoder(self, decode: fn(u64, u64) -> u64) -> NewWatch {
+        NewWatch { decode, ..self }
+    }
+
+    fn after(&self) -> Option<u64> {
+        self.after.map(|id| (self.decode)(self.permit.api.cluster_id(), id))
+    }
+
     /// See [`PrevValues`].
     pub(crate) fn with_prev_values(self, prev_values: PrevValues) -> NewWatch {
         NewWatch { prev_values, ..self }
@@ -139,7 +153,7 @@ impl NewWatch {
             self.permit.access().wait_for_auth_state(deadline, false).await?;
         }
         if !self.is_ahead {
-            self.permit.access().reach(&context, self.after).await?;
+            self.permit.access().reach(&context, self.after()).await?;
         }
         self.permit.access().read(&context, Request::Range(&self.filter.span)).await?;
         Ok(())
@@ -151,7 +165,7 @@ impl NewWatch {
         let (watcher, after, initial_state) = match self.charge.take() {
             Some(charge) => self.resume_or_list(reader, charge)?,
             None => {
-                let after = self.after.unwrap_or_else(|| reader.revision());
+                let after = self.after().unwrap_or_else(|| reader.revision());
                 let watcher = match self.is_ahead {
                     true => reader.watch_ahead(self.filter, after)?,
                     false => reader.watch(self.filter, after)?,
@@ -177,7 +191,7 @@ impl NewWatch {
         reader: &StateReader,
         charge: StateCharge,
     ) -> Result<(Watcher, u64, Option<Box<InitialState>>), FailedRequest> {
-        if let Some(after) = self.after {
+        if let Some(after) = self.after() {
             match reader.watch(self.filter.clone(), after) {
                 // A future revision belongs to another cluster.
                 Err(ReadError::Compacted { .. } | ReadError::FutureRevision { .. }) => {}
@@ -280,6 +294,6 @@ impl Watch {
         };
         // The reason why the member is not serving is more useful than the watcher's error.
         access.read_on(&self.caller, Request::Range(&self.span))?;
-        changes
+        changes.map_err(|failed| failed.naming_shortage(Shortage::History))
     }
 }

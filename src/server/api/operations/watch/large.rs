@@ -1,10 +1,11 @@
 //! Reads a large revision for its watches like a page of a list: on a reading thread, when the response budget admits it.
 //!
-//! The read has its own task, because any of the watches can stop being polled. It has no deadline, so no watch fails for lack of memory.
+//! The read has its own task, because any of the watches can stop being polled. It has no deadline. The watches fail only
+//! if the revision alone exceeds the free memory.
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use metcd_core::state::reader::StateReader;
+use metcd_core::state::reader::{ReadError, StateReader};
 use metcd_core::state::watch::{Guard, LargeRevision, Loader};
 use tokio::task::AbortHandle;
 
@@ -14,6 +15,10 @@ use crate::listener::SharedCharge;
 
 /// The events and their encoding.
 const COPIES: u64 = 2;
+/// A revision up to this size does not wait for the reads of larger ones. If its rows are in memory, it waits for nothing.
+const MODEST_BYTES: u64 = 4 << 20;
+/// A revision up to this size is never rejected.
+const CERTAIN_BYTES: u64 = 16 << 20;
 
 /// Lives as long as its revision is in use.
 struct Load {
@@ -40,9 +45,13 @@ impl Api {
 
     fn start_load(&self, reader: &StateReader, large: &Arc<LargeRevision>) -> Load {
         let shared = SharedCharge::new(self.0.access.scans.budget.charge());
-        // Live events that are already in memory are counted, but never wait.
-        if !large.reads_store() {
-            shared.charge.resize(COPIES * large.measure());
+        // Live events are counted, but wait only for many previous values.
+        let max_bytes = if large.reads_store() { MODEST_BYTES } else { u64::MAX };
+        if !large.reads_rows()
+            && let bytes = large.measure_up_to(max_bytes)
+            && bytes <= max_bytes
+        {
+            shared.charge.resize(COPIES * bytes);
             large.load();
             shared.set_ready();
             return Load { shared, task: None };
@@ -53,18 +62,42 @@ impl Api {
     }
 
     async fn load(self, reader: StateReader, large: Weak<LargeRevision>, shared: Arc<SharedCharge>) {
-        let bytes = OnceLock::new();
-        let read = move |_: &StateReader, admit: Admit<'_>| {
-            if let Some(large) = large.upgrade()
-                && admit(*bytes.get_or_init(|| COPIES * large.measure()))
-            {
-                large.load();
-            }
-            Ok(())
-        };
-        // Without a deadline, this fails only when the runtime stops.
         let scans = &self.0.access.scans;
-        let _ = scans.read(&reader, Threads::Chunks, None, &shared.charge, read, |()| ()).await;
+        for (threads, max_bytes) in [(Threads::Short, MODEST_BYTES), (Threads::Chunks, u64::MAX)] {
+            let (wanted, measured) = (large.clone(), OnceLock::new());
+            // Returns whether the revision is too large for these threads.
+            let read = move |reader: &StateReader, admit: Admit<'_>| -> Result<bool, ReadError> {
+                let Some(large) = wanted.upgrade() else { return Ok(false) };
+                let bytes = *measured.get_or_init(|| large.measure_up_to(max_bytes));
+                if bytes > max_bytes {
+                    return Ok(true);
+                }
+                if bytes > CERTAIN_BYTES && large.reads_values() {
+                    reader.check_memory(COPIES * bytes)?;
+                }
+                if admit(COPIES * bytes) {
+                    large.load();
+                }
+                Ok(false)
+            };
+            match scans
+                .read(&reader, threads, None, &shared.charge, read, |is_larger| is_larger)
+                .await
+            {
+                Ok(true) => {}
+                Ok(false) => break,
+                // Without a deadline, each other error means that the runtime stops.
+                Err(failed) => {
+                    shared.charge.resize(0);
+                    if failed.rejection.lacks_memory()
+                        && let Some(large) = large.upgrade()
+                    {
+                        large.reject();
+                    }
+                    return;
+                }
+            }
+        }
         shared.set_ready();
     }
 }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::large::InUse;
 use super::past::Overwritten;
 use super::ranges::RangeMap;
 use super::{CachedBatch, EventOptions, Shareable};
@@ -39,6 +40,7 @@ pub(in crate::state) struct Group {
     span: KeySpan,
     wake: Notify,
     pub(in crate::state) state: Mutex<GroupState>,
+    pub(super) large: InUse,
 }
 
 #[derive(Default)]
@@ -205,7 +207,8 @@ impl Hub {
 
     /// Returns a cached batch of the group that starts after revision `after`.
     pub(in crate::state) fn taken(&self, group: &Arc<Group>, state: &GroupState, after: u64, filter: EventOptions) -> Option<&CachedBatch> {
-        let is_meant = |(of, taken): &&(Arc<Group>, CachedBatch)| taken.after == after && taken.filter == filter && Arc::ptr_eq(of, group);
+        let is_meant =
+            |(of, taken): &&(Arc<Group>, CachedBatch)| taken.after == Some(after) && taken.filter == filter && Arc::ptr_eq(of, group);
         let (_, taken) = self.taken.iter().rev().find(is_meant)?;
         let is_all = state.revisions.back().is_none_or(|last| *last <= taken.until);
         let is_enough = taken.changes.len() >= ENOUGH_CHANGES || taken.bytes >= ENOUGH_BYTES;
@@ -273,5 +276,6 @@ fn new_group(span: &KeySpan, head: u64) -> Arc<Group> {
         span,
         wake: Notify::new(),
         state: Mutex::new(state),
+        large: InUse::default(),
     })
 }

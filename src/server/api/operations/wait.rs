@@ -25,7 +25,10 @@ impl Api {
         let _permit = self.watch_permit(&context.caller)?;
         let reader = self.0.access.read_on(&context.caller, Request::Key(key))?;
         let filter = WatchFilter::of(KeySpan::single(key));
-        let changed = match reader.watch(filter, after) {
+        let changed = match reader
+            .watch(filter, after)
+            .map(|watcher| watcher.with_loader(self.watch_loader(reader)))
+        {
             Ok(mut watcher) => tokio::select! {
                 changed = watcher.next() => changed.map(drop),
                 () = sleep_until(until) => {
@@ -40,7 +43,11 @@ impl Api {
         match changed {
             // After a compaction the changes are unknown, so return the current value.
             Ok(()) | Err(ReadError::Compacted { .. }) => self.reread(&context.caller, key).map(Some),
-            Err(error) => Err(error.into()),
+            Err(error) => match FailedRequest::from(error) {
+                // The event does not fit into the memory, but shows that the key has changed.
+                failed if failed.rejection.lacks_memory() => self.reread(&context.caller, key).map(Some),
+                failed => Err(failed),
+            },
         }
     }
 

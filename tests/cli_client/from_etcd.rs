@@ -609,6 +609,7 @@ fn verification_lists_large_values_in_small_pages() {
 }
 
 /// Forwards one connection to etcd. Its responses stall after each MiB for longer than the import waits for an event.
+#[expect(clippy::disallowed_methods, reason = "the link is slow")]
 fn forward_unevenly(client: TcpStream, etcd_url: &str) {
     let etcd = TcpStream::connect(etcd_url.trim_start_matches("http://")).unwrap();
     let (mut requests, mut to_etcd) = (client.try_clone().unwrap(), etcd.try_clone().unwrap());

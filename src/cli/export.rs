@@ -111,8 +111,8 @@ async fn write_all(
     let revision = args.revision.unwrap_or(page.revision);
     let bar = progress("export", Unit::Keys, page.count);
     let mut scan = session.client.scan(&range, &list_at(Some(revision))).await?;
-    // Only the leader knows the remaining TTL.
-    let client = &session.linearizable().client;
+    // Only the leader knows the remaining TTL. A serializable export must work without one, and has the whole TTL, which is never too short.
+    let client = &session.client;
     let (mut count, mut shared, mut is_over) = (0, HashSet::new(), false);
     while !is_over {
         let (mut kvs, mut bytes) = (Vec::with_capacity(WAITING_KEYS), 0);
@@ -202,7 +202,7 @@ async fn expiry(client: &Client, id: u64) -> Result<Expiry, ClientError> {
     let lease = match client.lease(&id.to_string()).await {
         Err(ClientError::Refused(problem)) if problem.status == 404 => return Ok(Expiry::Ended),
         // The lease has keys that the user cannot read, or too many keys for a response.
-        Err(ClientError::Refused(problem)) if matches!(problem.status, 400 | 403 | 413 | 422) => return Ok(Expiry::Shared),
+        Err(ClientError::Refused(problem)) if matches!(problem.status, 400 | 403 | 413 | 422 | 507) => return Ok(Expiry::Shared),
         lease => lease?,
     };
     Ok(match (lease.owned, lease.remaining.unwrap_or(lease.ttl)) {

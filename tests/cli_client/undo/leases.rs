@@ -71,7 +71,7 @@ fn an_export_has_the_remaining_ttl_of_each_key_that_is_no_lock_and_shares_no_lea
     }
     let local = source.ok(&["export", "cron/7", "--serializable"]);
     let local: serde_json::Value = serde_json::from_str(local.lines().next().unwrap()).unwrap();
-    assert!(local["ttl"].as_f64().unwrap() <= 3600.0, "{local}");
+    assert_eq!(local["ttl"].as_f64(), Some(48.0 * 3600.0), "it must not ask the leader");
     // The marker stays with its live lease.
     let lease = lease_of(&source, "cron/7");
     let done = source.metcd_with(&["import"], export.as_bytes());

@@ -483,7 +483,7 @@ fn data_below_the_name_is_no_holder() {
     server.ok(&["elect", "e", "me", "--wait", "0s", "--", "true"]);
     assert_eq!(
         server.metcd_with(&["import"], server.ok(&["export"]).as_bytes()).text(),
-        "imported 2 keys\n"
+        "imported 1 keys, 1 skipped\n"
     );
 }
 

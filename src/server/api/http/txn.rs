@@ -165,8 +165,9 @@ pub(crate) async fn txn(
 
 /// Returns an upper bound of the objects in JSON. A brace before a backslash belongs to a value that is JSON itself.
 fn count_objects(json: &[u8]) -> usize {
-    let pairs = json.iter().zip(json.iter().skip(1));
-    pairs.filter(|&(first, second)| *first == b'{' && *second != b'\\').count()
+    memchr::memchr_iter(b'{', json)
+        .filter(|at| json.get(at + 1) != Some(&b'\\'))
+        .count()
 }
 
 fn key_of(text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, ApiError> {

@@ -111,8 +111,6 @@ async fn write_all(
     let revision = args.revision.unwrap_or(page.revision);
     let bar = progress("export", Unit::Keys, page.count);
     let mut scan = session.client.scan(&range, &list_at(Some(revision))).await?;
-    // Only the leader knows the remaining TTL. A serializable export must work without one, and has the whole TTL, which is never too short.
-    let client = &session.client;
     let (mut count, mut shared, mut is_over) = (0, HashSet::new(), false);
     while !is_over {
         let (mut kvs, mut bytes) = (Vec::with_capacity(WAITING_KEYS), 0);
@@ -124,7 +122,7 @@ async fn write_all(
             bytes += kv.value.len();
             kvs.push(kv);
         }
-        let ttls = remaining_ttls(client, &kvs, &mut shared, args.revision.is_none()).await?;
+        let ttls = remaining_ttls(session, &kvs, &mut shared, args.revision.is_none()).await?;
         for (kv, ttl) in kvs.iter().zip(ttls) {
             writeln!(out, "{}", json_text(&Line { kv, ttl })?).map_err(&unwritable)?;
         }
@@ -156,14 +154,16 @@ enum Expiry {
 
 /// Returns the remaining seconds of each key that has its own lease. A lock, or a key of a shared lease, is valid only with its owner, so
 /// it gets no TTL. `shared` has the leases that need no further read. `is_latest` is false for an export of an earlier revision.
+///
+/// Only the leader knows the remaining TTL. A serializable export must work without one, and has the whole TTL, which is never too short.
 async fn remaining_ttls(
-    client: &Client,
+    session: &Session,
     kvs: &[KeyValue],
     shared: &mut HashSet<u64>,
     is_latest: bool,
 ) -> Result<Vec<Option<f64>>, ClientError> {
     let ids: BTreeSet<u64> = kvs.iter().filter_map(lease_of_data).filter(|id| !shared.contains(id)).collect();
-    let expiries = try_join_all(ids.iter().map(|id| expiry(client, *id))).await?;
+    let expiries = try_join_all(ids.iter().map(|id| expiry(&session.client, *id))).await?;
     let leases: BTreeMap<u64, Expiry> = ids.into_iter().zip(expiries).collect();
     shared.extend(
         leases
@@ -171,6 +171,8 @@ async fn remaining_ttls(
             .filter(|(_, expiry)| matches!(expiry, Expiry::Shared))
             .map(|(id, _)| *id),
     );
+    // A lagging member can lack a live lease, so only a quorum can confirm its end.
+    let client = &session.linearizable().client;
     let ttl = async |kv: &KeyValue| match lease_of_data(kv).and_then(|id| leases.get(&id).copied()) {
         Some(Expiry::In(ttl)) => Ok(Some(ttl)),
         Some(Expiry::Ended) if is_latest => current_ttl(client, &kv.key).await,

@@ -1,11 +1,12 @@
 //! Neither an import nor the restore of a key makes a copy of an expiring key permanent.
 
-use std::io::Read as _;
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 
 use metcd_harness::{assert_contains, program};
 
-use super::{enable_auth, prepare, revision_of};
+use super::{enable_auth, port_of, prepare, revision_of};
 use crate::import::imports;
 use crate::support::{Server, advised_commands, as_printed, run, succeeds};
 
@@ -108,6 +109,26 @@ fn an_export_has_the_ttl_of_a_key_that_is_written_again_after_its_start() {
     stdout.read_to_string(&mut text).unwrap();
     assert!(export.end().success());
     assert_contains(text.lines().nth(32).unwrap(), &["heartbeat", "\"ttl\""]);
+}
+
+#[test]
+fn a_serializable_export_keeps_a_ttl_that_a_lagging_member_lacks() {
+    let (current, lagging) = (Server::start(), Server::start());
+    prepare(&current, &["put marker 1 --ttl=1h"]);
+    let ports = [port_of(&current), port_of(&lagging)];
+    // The list comes from the current member, and the later serializable reads from the other one.
+    let forward = move |mut client: TcpStream| {
+        let lines = BufReader::new(&client).lines().map_while(Result::ok);
+        let head = Vec::from_iter(lines.take_while(|line| !line.is_empty())).join("\r\n");
+        let lags = head.contains("consistency=serializable") && (head.contains("/leases/") || head.contains("/marker"));
+        let mut server = TcpStream::connect(("127.0.0.1", ports[usize::from(lags)]))?;
+        server.write_all(format!("{head}\r\nconnection: close\r\n\r\n").as_bytes())?;
+        io::copy(&mut server, &mut client)
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("--endpoints=http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || listener.incoming().for_each(|client| drop(client.and_then(forward))));
+    assert_contains(&current.ok(&["export", "--serializable", &endpoint]), &["marker", "\"ttl\""]);
 }
 
 #[test]

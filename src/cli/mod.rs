@@ -10,6 +10,7 @@ mod cert;
 mod changes;
 mod client;
 mod config;
+mod deliver;
 mod directory;
 mod error;
 pub(crate) mod etcd;

@@ -28,6 +28,7 @@ mod secure;
 mod settings;
 mod shell;
 mod sockets;
+mod supervised;
 mod support;
 mod sync;
 mod tables;

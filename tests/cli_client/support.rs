@@ -102,6 +102,11 @@ impl Server {
         until("the server is healthy", || self.metcd(&["health", "--timeout", "1s"]).code == 0);
     }
 
+    /// kill -STOP
+    pub fn pause(&self) {
+        self.process.pause();
+    }
+
     /// kill -9
     pub fn kill(&mut self) {
         self.process.kill();

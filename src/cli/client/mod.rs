@@ -16,6 +16,7 @@ use metcd_client::ClientError;
 use super::admin::{auth, du, member, ops, password, quota, top};
 use super::backup::snapshot::{self, SnapshotCommand};
 use super::backup::{continuous, online};
+use super::deliver::{register, run};
 use super::io::process;
 use super::keys::{history, kv, lease, list, lock, log, revert, txn, watch};
 use super::{CliError, bench, export, import, shell, sync};
@@ -55,6 +56,10 @@ pub(crate) enum ClientCommand {
     Lock(lock::LockArgs),
     /// Campaign in an election and run a command as the leader.
     Elect(lock::ElectArgs),
+    /// Start a program with one environment variable per key.
+    Run(run::RunArgs),
+    /// Keep a key while a program runs and its check passes.
+    Register(register::RegisterArgs),
     /// List, add, remove and replace members.
     #[command(
         subcommand,
@@ -231,6 +236,8 @@ pub(super) fn dispatch<'a>(session: &'a Session, command: &'a ClientCommand) -> 
         ClientCommand::Lease(command) => Box::pin(lease::run(session, command)),
         ClientCommand::Lock(args) => Box::pin(lock::lock(session, args)),
         ClientCommand::Elect(args) => Box::pin(lock::elect(session, args)),
+        ClientCommand::Run(args) => Box::pin(run::run(session, args)),
+        ClientCommand::Register(args) => Box::pin(register::run(session, args)),
         ClientCommand::Member(command) => Box::pin(member::run(session, command)),
         ClientCommand::Leader(command) => Box::pin(member::leader(session, command)),
         ClientCommand::Login { user } => Box::pin(password::login(session, user)),

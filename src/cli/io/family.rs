@@ -68,8 +68,8 @@ pub(crate) struct Family {
     pub(super) pid: i32,
     /// The command leads its own process group.
     pub(super) leads_group: bool,
-    /// The process that has started the command. It can adopt orphans.
-    starter: i32,
+    /// The process that has started the command. It can adopt orphans. `None` if those belong to another command.
+    pub(super) starter: Option<i32>,
     /// The processes seen so far, starting with the command. Empty without `/proc`.
     known: BTreeSet<ProcessId>,
 }
@@ -86,7 +86,7 @@ impl Family {
         Family {
             pid: pid.cast_signed(),
             leads_group,
-            starter,
+            starter: Some(starter),
             known,
         }
     }
@@ -127,6 +127,15 @@ impl Family {
         }
     }
 
+    /// Sends SIGKILL to all processes, without waiting for their exit.
+    pub(crate) fn kill(mut self) {
+        let members = self.members();
+        self.signal(Signal::KILL);
+        for member in members {
+            member.signal(Signal::KILL);
+        }
+    }
+
     /// Sends SIGHUP only to the command. A server that reloads on this signal can have workers that exit on it.
     pub(crate) fn hang_up(&self) {
         if let Some(pid) = Pid::from_raw(self.pid)
@@ -138,7 +147,7 @@ impl Family {
     }
 
     /// Sends a signal to the command, and to its process group if it has one.
-    pub(super) fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         let Some(pid) = Pid::from_raw(self.pid) else { return };
         if self.is_pid_reused() {
             return;
@@ -173,7 +182,7 @@ impl Family {
         // The starter can have older children, such as the reader of its output.
         processes.retain(|process| process.id >= command);
         processes.sort_unstable_by_key(|process| process.id);
-        let mut parents = BTreeSet::from([self.starter]);
+        let mut parents = BTreeSet::from_iter(self.starter);
         processes.retain(|process| {
             let is_member = self.known.contains(&process.id) || parents.contains(&process.parent) || has_group && process.group == self.pid;
             if is_member {

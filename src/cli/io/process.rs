@@ -1,25 +1,29 @@
-//! Child processes of `lock`, `elect` and `watch`, and signal handling.
+//! Child processes of all commands, and signal handling.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal as _, Write as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use metcd_storage::linux;
+use parking_lot::Mutex;
 use rustix::process::{Signal, WaitOptions};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use super::family::{Family, GRACE, POLL_INTERVAL};
-use super::signals::{is_ignored, is_in_foreground};
+use super::signals::{can_be_blocked, has_controlling_terminal, is_ignored, is_in_foreground};
 use crate::cli::CliError;
+
+/// The PID and the exit status of each [`Running`]. Any of them can reap the process of another.
+static CHILDREN: Mutex<BTreeMap<i32, Option<Ended>>> = Mutex::new(BTreeMap::new());
 
 /// A child process, killed on drop.
 pub(crate) struct Running {
     name: OsString,
     child: Child,
-    ended: Option<Ended>,
     family: Family,
 }
 
@@ -27,7 +31,7 @@ pub(crate) struct Running {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ended(ExitStatus);
 
-fn cannot_run(name: &OsStr, error: &std::io::Error) -> CliError {
+pub(crate) fn cannot_run(name: &OsStr, error: &std::io::Error) -> CliError {
     let name = name.to_string_lossy();
     CliError::Failed(match name.split_once(char::is_whitespace) {
         // A quoted command line can contain a password, so only the program is shown.
@@ -42,20 +46,33 @@ pub(crate) fn spawn(words: &[OsString], configure: impl FnOnce(&mut Command)) ->
     let (name, args) = words.split_first().ok_or_else(|| CliError::usage("no command given after --"))?;
     let mut command = Command::new(name);
     configure(command.args(args));
-    let leads_group = !std::io::stdin().is_terminal();
-    if leads_group {
-        command.process_group(0);
-    }
-    let child = command.spawn().map_err(|error| cannot_run(name, &error))?;
-    Ok(Running {
-        name: name.clone(),
-        family: Family::of(child.id(), leads_group),
-        child,
-        ended: None,
-    })
+    Running::start(&mut command, !std::io::stdin().is_terminal())
+}
+
+/// Starts a shell command next to the main command. It never uses the terminal, and the orphans of the main command are not its own.
+pub(crate) fn spawn_aside(script: &OsStr) -> Result<Running, CliError> {
+    let mut shell = Command::new("/bin/sh");
+    let mut running = Running::start(shell.arg("-c").arg(script).stdin(Stdio::null()).stdout(Stdio::null()), true)?;
+    running.family.starter = None;
+    Ok(running)
 }
 
 impl Running {
+    fn start(command: &mut Command, leads_group: bool) -> Result<Running, CliError> {
+        if leads_group {
+            command.process_group(0);
+        }
+        let child = command.spawn().map_err(|error| cannot_run(command.get_program(), &error))?;
+        let family = Family::of(child.id(), leads_group);
+        CHILDREN.lock().insert(family.pid, None);
+        let name = command.get_program().to_owned();
+        Ok(Running { name, child, family })
+    }
+
+    fn ended(&self) -> Option<Ended> {
+        CHILDREN.lock().get(&self.family.pid).copied().flatten()
+    }
+
     /// Writes standard input in the background. The command is not required to read it.
     pub(crate) fn feed(mut self, input: Vec<u8>) -> Running {
         if let Some(mut stdin) = self.child.stdin.take() {
@@ -73,19 +90,20 @@ impl Running {
     /// Waits for the process to exit. Also reaps all other children, such as adopted orphans. Cancel safe.
     pub(crate) async fn wait(&mut self) -> Result<Ended, CliError> {
         loop {
-            if let Some(ended) = self.ended {
+            if let Some(ended) = self.ended() {
                 return Ok(ended);
             }
             // Subscribe before the check, so that no exit is missed.
             let exits = signal(SignalKind::child());
             match rustix::process::wait(WaitOptions::NOHANG) {
-                Ok(Some((pid, status))) if pid.as_raw_nonzero().get() == self.family.pid => {
-                    self.ended = Some(Ended(ExitStatus::from_raw(status.as_raw())));
+                Ok(Some((pid, status))) => {
+                    if let Some(slot @ None) = CHILDREN.lock().get_mut(&pid.as_raw_nonzero().get()) {
+                        *slot = Some(Ended(ExitStatus::from_raw(status.as_raw())));
+                    }
                 }
-                Ok(Some(_)) => {}
-                // SIGCHLD can be blocked.
                 Ok(None) => match exits {
-                    Ok(mut exits) => drop(timeout(POLL_INTERVAL, exits.recv()).await),
+                    Ok(mut exits) if can_be_blocked(SignalKind::child()) => drop(timeout(POLL_INTERVAL, exits.recv()).await),
+                    Ok(mut exits) => drop(exits.recv().await),
                     Err(_) => sleep(POLL_INTERVAL).await,
                 },
                 Err(error) => return Err(CliError::Failed(format!("cannot wait for {}: {error}", self.name.display()))),
@@ -133,6 +151,27 @@ pub(crate) async fn interrupted() -> u8 {
     }
 }
 
+/// Resolves to the signal that ends a command. `first` is [`interrupted`]. SIGHUP only calls `hang_up`, so that the command can reload.
+pub(crate) async fn termination(first: impl Future<Output = u8>, hang_up: impl Fn()) -> u8 {
+    let had_terminal = has_controlling_terminal();
+    let mut number = first.await;
+    while i32::from(number) == Signal::HUP.as_raw() {
+        hang_up();
+        number = tokio::select! {
+            number = interrupted() => number,
+            // Otherwise, a command that survives SIGHUP would keep running without its user.
+            true = is_terminal_closed_after(GRACE / 2), if had_terminal => u8::try_from(Signal::TERM.as_raw()).unwrap_or(0),
+        };
+    }
+    number
+}
+
+/// Returns whether the terminal is closed after a delay. A shell sends SIGHUP before its exit, and the command needs time to handle it.
+async fn is_terminal_closed_after(delay: Duration) -> bool {
+    sleep(delay).await;
+    !has_controlling_terminal()
+}
+
 /// Runs `work` until a signal arrives. The future is then dropped, which runs its cleanup.
 pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     tokio::select! {
@@ -166,8 +205,8 @@ async fn arrival(kind: SignalKind) -> u8 {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        if self.ended.is_none() {
-            self.family.signal(Signal::KILL);
+        if CHILDREN.lock().remove(&self.family.pid).flatten().is_none() {
+            self.family.clone().kill();
         }
     }
 }
@@ -181,6 +220,15 @@ impl Ended {
 
     pub(crate) fn is_by_signal(self) -> bool {
         self.0.signal().is_some()
+    }
+
+    /// Returns the result with which this process passes on the exit code.
+    pub(crate) fn passed_on(self) -> Result<(), CliError> {
+        let Some(trouble) = self.trouble() else { return Ok(()) };
+        Err(CliError::Command {
+            code: self.code(),
+            trouble: format!("the command {trouble}"),
+        })
     }
 
     /// Describes an unsuccessful exit.

@@ -8,9 +8,14 @@ use tokio::signal::unix::SignalKind;
 /// Returns whether the signal is ignored, as SIGHUP is under `nohup`. Installing a handler overrides that. Returns false if unknown.
 pub(crate) fn is_ignored(kind: SignalKind) -> bool {
     match std::fs::read_to_string("/proc/self/status") {
-        Ok(status) => holds(&status, kind),
+        Ok(status) => holds(&status, "SigIgn:", kind),
         Err(_) => kind == SignalKind::hangup() && child_ignores_hangup(),
     }
+}
+
+/// Returns whether the signal is blocked, so that its handler never runs. Returns true if unknown.
+pub(super) fn can_be_blocked(kind: SignalKind) -> bool {
+    std::fs::read_to_string("/proc/self/status").map_or(true, |status| holds(&status, "SigBlk:", kind))
 }
 
 /// Replaces `sigaction`, which needs unsafe code: a child inherits ignored signals. Shells treat SIGINT and SIGQUIT specially.
@@ -19,8 +24,8 @@ fn child_ignores_hangup() -> bool {
     output.is_ok_and(|output| output.status.success())
 }
 
-fn holds(status: &str, kind: SignalKind) -> bool {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+fn holds(status: &str, field: &str, kind: SignalKind) -> bool {
+    let mask = status.lines().find_map(|line| line.strip_prefix(field));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
     let bit = u32::try_from(kind.as_raw_value() - 1).unwrap_or(u32::MAX);
     mask.checked_shr(bit).is_some_and(|rest| rest & 1 == 1)
@@ -57,9 +62,10 @@ mod tests {
     #[test]
     fn the_mask_has_a_bit_for_each_signal() {
         let status = "Name:\tmetcd\nSigBlk:\tffffffffffffffff\nSigIgn:\t0000000000000001\nSigCgt:\t0000000000000000\n";
-        assert!(holds(status, SignalKind::hangup()));
-        assert!(!holds(status, SignalKind::interrupt()));
-        assert!(!holds("", SignalKind::hangup()));
+        assert!(holds(status, "SigIgn:", SignalKind::hangup()));
+        assert!(holds(status, "SigBlk:", SignalKind::child()));
+        assert!(!holds(status, "SigIgn:", SignalKind::interrupt()));
+        assert!(!holds("", "SigIgn:", SignalKind::hangup()));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A second process that stops the command of a lock if metcd is killed or paused.
+//! A second process that stops a command if metcd is killed, and the command of a lock also if metcd is paused.
 //!
 //! It reads one JSON line per renewal from a pipe, and `null` when the command has ended. The end of the pipe means that metcd has exited.
 
@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::family::{Family, GRACE, POLL_INTERVAL};
+use super::output::warn;
 use crate::cli::CliError;
 
 /// The only argument of the watchdog process.
@@ -32,7 +33,14 @@ struct Order {
 pub(crate) struct Watchdog(io::PipeWriter);
 
 impl Watchdog {
-    pub(crate) fn start() -> io::Result<Watchdog> {
+    /// Starts a watchdog, or prints a warning.
+    pub(crate) fn start() -> Option<Watchdog> {
+        let effect = "if metcd is killed, the command keeps running";
+        let report = |error: &io::Error| warn(&format!("warning: cannot start the watchdog ({error}): {effect}"));
+        Watchdog::spawn().inspect_err(report).ok()
+    }
+
+    fn spawn() -> io::Result<Watchdog> {
         // This link also works after an upgrade has replaced the program.
         let mut program = PathBuf::from("/proc/self/exe");
         if !program.exists() {
@@ -54,6 +62,12 @@ impl Watchdog {
             family: family.clone(),
             kill_at: clock() + kill_at.saturating_duration_since(Instant::now()),
         }));
+    }
+
+    /// Stops the command only if metcd is killed.
+    pub(crate) fn guard(&self, family: &Family) {
+        let (family, kill_at) = (family.clone(), Duration::MAX);
+        self.send(Some(Order { family, kill_at }));
     }
 
     fn send(&self, order: Option<Order>) {

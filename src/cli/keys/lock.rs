@@ -18,8 +18,7 @@ use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, duration, duration_or_none, key};
 use crate::cli::io::family::GRACE;
 use crate::cli::io::output::{self, Format};
-use crate::cli::io::process::{Ended, Running, adopt_orphans, interrupted, spawn};
-use crate::cli::io::signals::has_controlling_terminal;
+use crate::cli::io::process::{Running, adopt_orphans, interrupted, spawn, termination};
 use crate::cli::io::watchdog::Watchdog;
 
 /// A candidate reports the holder after this time, so that brief contention prints nothing.
@@ -183,7 +182,6 @@ async fn hold(
 
 /// Runs the command, and ends it before the lease can expire.
 async fn run_command(lock: &Lock, args: &HoldArgs, stop: Pin<&mut impl Future<Output = u8>>) -> Result<(), CliError> {
-    let had_terminal = has_controlling_terminal();
     let renewed = lock.renewed();
     let kill_at = || *renewed.borrow() + args.kill_after();
     let is_overdue = || Instant::now() >= kill_at();
@@ -193,11 +191,7 @@ async fn run_command(lock: &Lock, args: &HoldArgs, stop: Pin<&mut impl Future<Ou
         return Err(failed(lock.lost().await));
     }
     adopt_orphans();
-    let watchdog = Watchdog::start().inspect_err(|error| {
-        output::warn(&format!(
-            "warning: cannot start the watchdog ({error}): if metcd is killed, the command keeps running"
-        ));
-    });
+    let watchdog = Watchdog::start();
     let mut running = spawn(&args.command, |command| {
         command.env("METCD_FENCING_TOKEN", lock.fencing_token().to_string());
         command.env("METCD_LEASE_ID", lock.lease().to_string());
@@ -205,7 +199,7 @@ async fn run_command(lock: &Lock, args: &HoldArgs, stop: Pin<&mut impl Future<Ou
     })?;
     let family = running.family().clone();
     let report_renewals = async {
-        if let Ok(watchdog) = &watchdog {
+        if let Some(watchdog) = &watchdog {
             watchdog.arm(&family, kill_at());
             while renewals.changed().await.is_ok() {
                 watchdog.arm(&family, kill_at());
@@ -214,28 +208,19 @@ async fn run_command(lock: &Lock, args: &HoldArgs, stop: Pin<&mut impl Future<Ou
         std::future::pending().await
     };
     let had_hangup = Cell::new(false);
-    let termination = async {
-        let mut number = stop.await;
-        while i32::from(number) == Signal::HUP.as_raw() {
-            had_hangup.set(true);
-            family.hang_up();
-            number = tokio::select! {
-                number = interrupted() => number,
-                // Otherwise, a command that survives SIGHUP would keep the lock without its user.
-                true = is_terminal_closed_after(GRACE / 2), if had_terminal => u8::try_from(Signal::TERM.as_raw()).unwrap_or(0),
-            };
-        }
-        number
-    };
+    let termination = termination(stop, || {
+        had_hangup.set(true);
+        family.hang_up();
+    });
     let supervise = async {
         let result = tokio::select! {
             biased;
             number = termination => return shut_down(&mut running, number, lock, args.shutdown_grace, is_overdue).await,
             ended = running.wait() => match ended? {
                 // A command that completes may have started a service on purpose. After SIGHUP, it may have been interrupted instead.
-                ended if !ended.is_by_signal() && !had_hangup.get() => return passed_on(ended),
+                ended if !ended.is_by_signal() && !had_hangup.get() => return ended.passed_on(),
                 _ if is_overdue() => Err(failed(LockError::LeaseLost("it was not renewed in time".to_owned()))),
-                ended => passed_on(ended),
+                ended => ended.passed_on(),
             },
             error = lock.lost() => Err(failed(error)),
         };
@@ -249,12 +234,6 @@ async fn run_command(lock: &Lock, args: &HoldArgs, stop: Pin<&mut impl Future<Ou
     }
 }
 
-/// Returns whether the terminal is closed after a delay. A shell sends SIGHUP before its exit, and the command needs time to handle it.
-async fn is_terminal_closed_after(delay: Duration) -> bool {
-    sleep(delay).await;
-    !has_controlling_terminal()
-}
-
 /// Forwards a signal and waits for the exit of the command.
 async fn shut_down(running: &mut Running, number: u8, lock: &Lock, grace: Duration, is_overdue: impl Fn() -> bool) -> Result<(), CliError> {
     let must_end = Cell::new(false);
@@ -266,18 +245,8 @@ async fn shut_down(running: &mut Running, number: u8, lock: &Lock, grace: Durati
         std::future::pending().await
     };
     tokio::select! {
-        ended = running.stop_with(number.into(), grace, || must_end.get() || is_overdue()) => passed_on(ended?),
+        ended = running.stop_with(number.into(), grace, || must_end.get() || is_overdue()) => ended?.passed_on(),
         never = notice_loss => never,
-    }
-}
-
-fn passed_on(ended: Ended) -> Result<(), CliError> {
-    match ended.trouble() {
-        None => Ok(()),
-        Some(trouble) => Err(CliError::Command {
-            code: ended.code(),
-            trouble: format!("the command {trouble}"),
-        }),
     }
 }
 

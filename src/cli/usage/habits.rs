@@ -24,7 +24,6 @@ const COMMANDS: &[(&str, &str)] = &[
     ("join", "serve --join URL"),
     ("start", "serve"),
     ("server", "serve"),
-    ("run", "serve"),
     ("backup save", "snapshot save FILE"),
     ("backup create", "snapshot save FILE"),
     ("restore", "snapshot restore FILE --data-dir DIR"),

@@ -5,7 +5,7 @@ use clap::{Command, Subcommand as _};
 use crate::cli::client::{CLIENT_OPTIONS, ClientCommand};
 
 /// Headings with their commands. Commands that are not listed here appear under [`OTHER`].
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     ("Server commands", &["serve", "witness", "etcd", "config"]),
     (
         "Key commands",
@@ -14,6 +14,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Coordination commands", &["lease", "lock", "elect"]),
+    ("Delivery commands", &["run", "register"]),
     ("Cluster commands", &["status", "health", "member", "leader", "compact", "hash"]),
     ("Usage commands", &["du", "top", "quota"]),
     ("Security commands", &["auth", "login", "logout", "user", "role", "token", "cert"]),

@@ -32,13 +32,14 @@ const SHOWN: usize = 60;
 const VALUES: [&str; 3] = ["value", "source", "json"];
 
 /// Commands that are excluded from spelling suggestions.
-const CHANGE_DATA: [&str; 18] = [
+const CHANGE_DATA: [&str; 19] = [
     "set",
     "put",
     "del",
     "txn",
     "lock",
     "elect",
+    "register",
     "compact",
     "import",
     "recover",

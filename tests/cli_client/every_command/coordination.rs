@@ -62,6 +62,25 @@ pub(super) const CASES: &[Case] = &[
         },
         |stage| stage.fails(3, &["elect", "e"], "no leader"),
     ),
+    (
+        "run",
+        |stage| {
+            stage.ok(&["put", "variables/pool", "10"]);
+            assert_eq!(stage.ok(&["run", "--prefix", "variables/", "--", "printenv", "pool"]), "10\n");
+        },
+        |stage| stage.fails(3, &["run", "--prefix", "absent/", "--", "true"], "has no keys"),
+    ),
+    (
+        "register",
+        |stage| {
+            let mut command = stage.server().command();
+            let mut registered = Running::spawn(command.args(["register", "instances/1", "host:80"]));
+            until("the key exists", || stage.ok(&["ls", "instances/", "--count"]) == "1\n");
+            registered.signal("TERM");
+            assert!(registered.end().success());
+        },
+        |stage| stage.fails(1, &["register", "instances/1", "host:80", "--", "./absent"], "cannot run"),
+    ),
 ];
 
 fn lease_keepalive(stage: &mut Stage) {

@@ -59,6 +59,11 @@ const SCRIPTS: &[(&str, &str)] = &[
         "elect",
         r#"m $c e "$V" -- "$METCD" $TIMEOUT $c e; m $c e "$K" -- "$METCD" $TIMEOUT $c e other --wait 0s"#,
     ),
+    ("run", r#"m $c --prefix "$K" -- true; m $c --prefix "$N" -- true"#),
+    (
+        "register",
+        r#"m $c "$K".up "$V" --check 'touch checked; false' -- sh -c 'until rm checked; do sleep 1; done; until [ -e checked ]; do sleep 1; done'"#,
+    ),
     ("shell", r#"printf 'ls\nget %s\n%s\n' "$N" "$N" | m $c"#),
     ("member update", r#"each $c 1 --name "$N""#),
     ("member list", r#"each $c"#),

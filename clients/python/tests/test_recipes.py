@@ -145,6 +145,10 @@ def test_service_registry(cluster: Cluster, terminal: Terminal, db: metcd.Client
     until(lambda: len(leases()) == 2)
     db.delete_prefix("services/")
     until(lambda: len(leases()) == 2)
+    terminal.start("touch unhealthy").result()
+    until(lambda: gateway.lines()[-1] == "['host-1:8080']")
+    terminal.start("rm unhealthy").result()
+    until(lambda: len(leases()) == 2)
     for instance in instances:
         instance.stop()
     until(lambda: not leases() and gateway.lines()[-1] == "[]")

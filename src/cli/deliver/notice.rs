@@ -1,4 +1,4 @@
-//! Reports a lasting problem once, however often the work is retried.
+//! Reports a problem once for all retries.
 
 use std::time::Duration;
 

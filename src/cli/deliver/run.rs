@@ -92,7 +92,12 @@ pub(crate) async fn run(session: &Session, args: &RunArgs) -> Result<(), CliErro
 
 impl RunArgs {
     async fn read(&self, client: &Client) -> Result<Result<Variables, CliError>, ClientError> {
-        variables::read(client, &self.prefixes, self.uppercase, &self.command).await
+        let read = || variables::read(client, &self.prefixes, self.uppercase, &self.command);
+        match read().await {
+            // A compaction has fallen between two prefixes.
+            Err(error) if error.code() == Some("compacted") => read().await,
+            result => result,
+        }
     }
 
     /// Returns the command. The standard library would search a new PATH, so that a key could select another program.

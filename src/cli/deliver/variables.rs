@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
-use metcd_client::{Client, ClientError, KeyValue, ListOptions, Range};
+use metcd_client::{Client, ClientError, KeyValue, ListOptions, Outcome, Range};
 use rustix::process::{Resource, getrlimit};
+use tokio::time::timeout;
 
 use crate::cli::CliError;
 use crate::cli::client::args::{bytes, prefix_flag};
@@ -33,7 +34,12 @@ pub(super) async fn read(
         let revision = options.revision.or(scan.revision());
         options.revision = Some(revision.ok_or_else(|| ClientError::Protocol("a list has no revision".to_owned()))?);
         let mut keys = HashMap::new();
-        while let Some(kv) = scan.next().await? {
+        // A stream has no deadline, and its member can hang.
+        let silent = |_| ClientError::Deadline {
+            timeout: client.timeout(),
+            outcome: Outcome::NotApplied,
+        };
+        while let Some(kv) = timeout(client.timeout(), scan.next()).await.map_err(silent)?? {
             if let Err(message) = environment.add(prefix, kv, &mut keys) {
                 return Ok(Err(CliError::Failed(message)));
             }

@@ -37,7 +37,7 @@ fn the_key_follows_a_check_that_flaps() {
     // Only a revocation can delete the key in time.
     let service = registered(server.command(), "a", &["--ttl", "1h", "--check", "echo output; test -e healthy"]);
     service.logs("the check failed with exit code 1");
-    assert_eq!(server.ok(&["log", "--prefix", "app/"]), "");
+    server.fails_with(3, &["log", "--prefix", "app/"], "no history");
     for _ in 0..2 {
         service.set("healthy", true);
         has_value(&server, "a");

@@ -1,12 +1,14 @@
 //! `metcd run`.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::json;
 
 use super::{IDLE, Member, Secured, Service};
-use crate::support::{Server, run, succeeds, until};
+use crate::support::{Done, Server, metcd, run, succeeds, until};
 
 /// Writes keys in one revision.
 fn put_all(server: &Server, entries: impl IntoIterator<Item = (String, String)>) {
@@ -183,6 +185,36 @@ fn each_start_has_the_keys_of_one_revision() {
     for line in service.read("starts").lines() {
         assert!(line.split_once('=').is_some_and(|(base, prod)| base == prod), "{line}");
     }
+}
+
+/// Runs `printenv k` with two prefixes against a server that sends these responses, and keeps each connection open.
+fn against(timeout: &str, responses: Vec<(u16, String)>) -> Done {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let server = std::thread::spawn(move || {
+        Vec::from_iter(responses.into_iter().zip(listener.incoming()).map(|((status, body), stream)| {
+            let mut stream = stream.unwrap();
+            BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
+            let length = if status == 200 { body.len() + 1 } else { body.len() };
+            let headers = format!("metcd-member: 1\r\nmetcd-revision: 7\r\nconnection: close\r\ncontent-length: {length}");
+            write!(stream, "HTTP/1.1 {status} -\r\n{headers}\r\n\r\n{body}").unwrap();
+            stream
+        }))
+    });
+    let flags = ["--endpoints", &url, "--timeout", timeout, "--prefix", "a/", "--prefix", "b/"];
+    let done = run(metcd().arg("run").args(flags).args(["--", "printenv", "k"]), b"");
+    drop(server);
+    done
+}
+
+#[test]
+fn a_read_is_repeated_after_a_compaction_and_fails_if_it_stalls() {
+    let first = |value| format!("{}\n", json!({"key": "b/k", "value": value}));
+    let list = |value| (200, first(value) + "{\"end\":true,\"count\":1}\n");
+    let compacted = (410, json!({"status": 410, "code": "compacted"}).to_string());
+    let done = against("60s", vec![list("old"), compacted, list("new"), list("overridden")]);
+    assert_eq!(done.text(), "new\n", "{}", done.stderr);
+    against("2s", vec![(200, first("incomplete"))]).reports(1, &["no response within 2 s"]);
 }
 
 #[test]

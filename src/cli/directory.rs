@@ -179,12 +179,18 @@ pub(super) async fn write(root: &Path, prefix: &[u8], mut keys: State<'_>) -> Re
     Ok(bar.position())
 }
 
-fn create_file(root: &Path, name: &[u8], value: &[u8], directories: &mut HashSet<PathBuf>) -> io::Result<()> {
+/// Returns the name of a key as a relative path, if it is visible and stays in its directory.
+pub(super) fn file_name(name: &[u8]) -> io::Result<&str> {
     let name = str::from_utf8(name).ok().filter(|name| !name.contains(char::is_control));
     let name = name.ok_or_else(|| io::Error::other("its name is not UTF-8, or has a control character"))?;
     if name.split('/').any(|part| part.is_empty() || part.starts_with('.')) {
         return Err(io::Error::other("a part of its name is empty or starts with a dot"));
     }
+    Ok(name)
+}
+
+fn create_file(root: &Path, name: &[u8], value: &[u8], directories: &mut HashSet<PathBuf>) -> io::Result<()> {
+    let name = file_name(name)?;
     for (end, _) in name.match_indices('/') {
         let directory = root.join(name.split_at(end).0);
         if directories.insert(directory.clone()) {

@@ -81,6 +81,15 @@ pub(crate) fn unshare_blocks(file: &File) -> io::Result<()> {
     })
 }
 
+/// Makes all files on the file system of `file` durable. Fails on macOS.
+pub fn sync_file_system(file: &File) -> io::Result<()> {
+    if_linux!({
+        Ok(rustix::fs::syncfs(file)?)
+    } else {
+        Err(io::ErrorKind::Unsupported.into())
+    })
+}
+
 /// Returns the type of the file system of `path`, as in statfs(2). The result is unknown on macOS.
 pub(crate) fn file_system_type(path: &Path) -> Option<u32> {
     if_linux!({

@@ -22,6 +22,7 @@ mod library;
 mod load;
 mod lock_command;
 mod logs;
+mod mirror;
 mod permissions;
 mod remedies;
 mod secure;

@@ -32,6 +32,7 @@ const RETRY_REJECTED: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct LocalCopy {
     state: watch::Receiver<State>,
+    interruption: watch::Receiver<Option<ClientError>>,
     updates: JoinHandle<()>,
 }
 
@@ -41,7 +42,6 @@ struct State {
     kvs: BTreeMap<Vec<u8>, KeyValue>,
     /// The cluster of the revision.
     cluster: Option<u64>,
-    is_current: bool,
     /// The rejection that prevents the updates.
     error: Option<ClientError>,
 }
@@ -53,8 +53,13 @@ impl Client {
     /// See [`ClientError`].
     pub async fn local_copy(&self, range: Range) -> Result<LocalCopy, ClientError> {
         let (sender, state) = watch::channel(read(self, &range).await?);
-        let updates = tokio::spawn(keep_current(self.clone(), range, sender));
-        Ok(LocalCopy { state, updates })
+        let (interrupted, interruption) = watch::channel(None);
+        let updates = tokio::spawn(keep_current(self.clone(), range, sender, interrupted));
+        Ok(LocalCopy {
+            state,
+            interruption,
+            updates,
+        })
     }
 }
 
@@ -74,7 +79,14 @@ impl LocalCopy {
     /// Returns false while the copy is known to receive no changes: during an outage, and while the cluster rejects its requests.
     #[must_use]
     pub fn is_current(&self) -> bool {
-        self.state.borrow().is_current && !self.updates.is_finished()
+        self.interruption.borrow().is_none() && !self.updates.is_finished()
+    }
+
+    /// Returns a channel that has the last error while the copy is not current.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn interruption(&self) -> watch::Receiver<Option<ClientError>> {
+        self.interruption.clone()
     }
 
     /// Returns all keys at one revision, in byte order.
@@ -124,7 +136,6 @@ async fn read(client: &Client, range: &Range) -> Result<State, ClientError> {
                 revision,
                 kvs,
                 cluster,
-                is_current: true,
                 error: None,
             });
         }
@@ -132,18 +143,19 @@ async fn read(client: &Client, range: &Range) -> Result<State, ClientError> {
     }
 }
 
-async fn keep_current(client: Client, range: Range, state: watch::Sender<State>) {
+async fn keep_current(client: Client, range: Range, state: watch::Sender<State>, interruption: watch::Sender<Option<ClientError>>) {
     let mut must_read = false;
     loop {
         let update = async {
             if must_read {
                 replace(&state, read(&client, &range).await?);
+                interruption.send_replace(None);
                 must_read = false;
             }
-            follow(&client, &range, &state).await
+            follow(&client, &range, &state, &interruption).await
         };
         let Err(error) = update.await;
-        update_silently(&state, |state| state.is_current = false);
+        interruption.send_replace(Some(error.clone()));
         let is_rejected = !needs_list(&error) && !client.can_recover(&error);
         must_read |= is_rejected || needs_list(&error);
         if is_rejected {
@@ -174,7 +186,12 @@ fn update_silently(state: &watch::Sender<State>, update: impl FnOnce(&mut State)
 }
 
 /// Applies changes until the first interruption.
-async fn follow(client: &Client, range: &Range, state: &watch::Sender<State>) -> Result<Infallible, ClientError> {
+async fn follow(
+    client: &Client,
+    range: &Range,
+    state: &watch::Sender<State>,
+    interruption: &watch::Sender<Option<ClientError>>,
+) -> Result<Infallible, ClientError> {
     let mut options = WatchOptions::range(range.clone());
     options.from_revision = Some(state.borrow().revision + 1);
     options.outage = Duration::ZERO;
@@ -182,7 +199,7 @@ async fn follow(client: &Client, range: &Range, state: &watch::Sender<State>) ->
     let mut watch = client.watch_in(cluster, options).await?;
     loop {
         match watch.next().await? {
-            Message::Open { .. } => update_silently(state, |state| state.is_current = true),
+            Message::Open { .. } => drop(interruption.send_replace(None)),
             Message::Change { revision, events } => state.send_modify(|state| apply(state, revision, events)),
             Message::Progress { revision } => update_silently(state, |state| state.revision = revision),
             Message::Interrupted { .. } => {}

@@ -16,7 +16,7 @@ use metcd_client::ClientError;
 use super::admin::{auth, du, member, ops, password, quota, top};
 use super::backup::snapshot::{self, SnapshotCommand};
 use super::backup::{continuous, online};
-use super::deliver::{register, run};
+use super::deliver::{mirror, register, run};
 use super::io::process;
 use super::keys::{history, kv, lease, list, lock, log, revert, txn, watch};
 use super::{CliError, bench, export, import, shell, sync};
@@ -44,6 +44,8 @@ pub(crate) enum ClientCommand {
     Revert(revert::RevertArgs),
     /// Restore a key, or all keys with a prefix, from the history.
     Restore(history::RestoreArgs),
+    /// Keep a directory equal to a prefix, and run a command after each change.
+    Mirror(mirror::MirrorArgs),
     /// Run an atomic transaction.
     Txn(txn::TxnArgs),
     /// Manage leases. Attached keys expire unless their lease is renewed.
@@ -232,6 +234,7 @@ pub(super) fn dispatch<'a>(session: &'a Session, command: &'a ClientCommand) -> 
         ClientCommand::Restore(args) => Box::pin(history::restore(session, args)),
         ClientCommand::Sync(args) => Box::pin(sync::run(session, args)),
         ClientCommand::Revert(args) => Box::pin(revert::run(session, args)),
+        ClientCommand::Mirror(args) => Box::pin(mirror::run(session, args)),
         ClientCommand::Txn(args) => Box::pin(txn::run(session, args)),
         ClientCommand::Lease(command) => Box::pin(lease::run(session, command)),
         ClientCommand::Lock(args) => Box::pin(lock::lock(session, args)),

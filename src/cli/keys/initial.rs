@@ -39,6 +39,11 @@ impl Initial {
         }
     }
 
+    /// Returns the revision of the last list.
+    pub(super) fn revision(&self) -> u64 {
+        self.revision
+    }
+
     /// Lists the keys, and returns the watch of their later changes.
     pub(super) async fn start(&mut self) -> Result<Watch, ClientError> {
         let mut missing = self.known.clone();

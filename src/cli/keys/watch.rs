@@ -1,14 +1,15 @@
 //! `metcd watch`.
 
 mod batch;
+mod each;
 mod show;
 
 use std::ffi::OsString;
-use std::pin::{Pin, pin};
-use std::process::Stdio;
+use std::pin::pin;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use futures_util::{FutureExt as _, Stream, stream};
 use metcd_client::Range;
 use metcd_client::watch::{Event, EventKind, Message, Watch, WatchOptions};
 
@@ -17,18 +18,21 @@ use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix, warn_of_wildcard};
 use crate::cli::io::output;
-use crate::cli::io::process::{Running, spawn};
 
 /// `metcd watch`
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  metcd watch greeting\n  metcd watch --prefix session/ --output json\n  metcd watch --prefix config/ --initial -- \
      ./reload.sh\n  metcd watch --prefix config/ --initial --batch -- ./reload.sh\n\nThe command runs once per event, sequentially, with METCD_EVENT (put or delete), METCD_KEY and METCD_REVISION \
-     in its environment and the value on standard input. With --count, the exit code is 1 if any run failed. If the watch is \
+     in its environment and the value on standard input. With --count, the exit code is 1 if an event had no successful run. If the watch is \
      interrupted, the command gets SIGTERM, then SIGKILL after 5 s.\n\n\
      With --batch, the command runs once for all revisions since its last run, with one event per line as JSON on standard input and the \
      last revision in METCD_REVISION. A revision and the keys of --initial are never split, also not by --count. After 64 MiB of events, \
-     further revisions wait for the next run. A failed run is not repeated.\n\n\
+     further revisions wait for the next run.\n\n\
+     With --initial --batch, the first run has METCD_EVENT=state and one put for each existing key, even if there is none. Other runs have \
+     METCD_EVENT=change.\n\n\
+     Only with --initial, a failed run is repeated, after a pause that grows from 0.5 s to 30 s. After three failures in a row, later events \
+     no longer wait, and each replaces the failed event of its key. With --count, the watch exits instead.\n\n\
      A watch resumes on any endpoint, after an outage of any length. It fails if it loses its permission, or if the missed events were compacted."
 )]
 pub(crate) struct WatchArgs {
@@ -79,7 +83,7 @@ impl WatchArgs {
 /// Runs the watch. With a command, `stop` interrupts the watch and the child process. Otherwise `stop` is not polled, and signals keep
 /// their default action.
 pub(crate) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<Output = u8>) -> Result<(), CliError> {
-    let mut stop = pin!(stop);
+    let stop = pin!(stop.map(CliError::Interrupted));
     let keys = args.prefix.or_key(args.key.as_ref())?;
     let (Keys::One(typed) | Keys::Prefix(typed)) = keys;
     warn_of_wildcard(bytes(typed));
@@ -107,7 +111,7 @@ pub(crate) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
     {
         output::warn(&format!("warning: the key does not exist yet: {hint}"));
     }
-    let mut changes = Changes {
+    let changes = Changes {
         watch,
         initial,
         only: args.only,
@@ -115,32 +119,18 @@ pub(crate) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
         splits_revisions: !args.batch,
     };
     if args.batch {
-        return batch::run(&args.command, changes, stop).await;
+        return batch::run(args, changes, stop).await;
     }
     if !args.runs_a_command() {
         return show::run(session.format, args.prev, changes).await;
     }
-    let (mut runs, mut failed) = (0, 0);
-    while let Some((revision, events)) = unless_stopped(stop.as_mut(), changes.next()).await?? {
-        runs += events.len() as u64;
-        failed += run_for_each(&args.command, revision, &events, stop.as_mut()).await?;
-    }
-    verdict(failed, runs, "changes")
+    each::run(args, changes, stop).await
 }
 
 fn verdict(failed: u64, runs: u64, unit: &str) -> Result<(), CliError> {
     match failed {
         0 => Ok(()),
         failed => Err(CliError::Failed(format!("the command failed for {failed} of {runs} {unit}"))),
-    }
-}
-
-async fn unless_stopped<T>(stop: impl Future<Output = u8>, work: impl Future<Output = T>) -> Result<T, CliError> {
-    tokio::select! {
-        // Install the signal handlers before a command starts, so that a signal cannot orphan it.
-        biased;
-        signal = stop => Err(CliError::Interrupted(signal)),
-        done = work => Ok(done),
     }
 }
 
@@ -156,6 +146,13 @@ struct Changes {
 }
 
 impl Changes {
+    /// Returns a stream, which is cancel safe because it owns the pending read.
+    fn into_stream(self) -> impl Stream<Item = Result<(u64, Vec<Event>), CliError>> {
+        stream::try_unfold(self, |mut changes| async move {
+            Ok(changes.next().await?.map(|change| (change, changes)))
+        })
+    }
+
     /// Returns the next revision and its events, or `None` after `--count` events.
     async fn next(&mut self) -> Result<Option<(u64, Vec<Event>)>, CliError> {
         while self.left > 0 {
@@ -182,46 +179,4 @@ impl Changes {
         }
         Ok(None)
     }
-}
-
-/// Runs the command for each event. Returns the number of failures.
-async fn run_for_each(
-    command: &[OsString],
-    revision: u64,
-    events: &[Event],
-    mut stop: Pin<&mut impl Future<Output = u8>>,
-) -> Result<u64, CliError> {
-    use std::os::unix::ffi::OsStringExt as _;
-    let mut failed = 0;
-    for event in events {
-        let running = spawn(command, |child| {
-            child.env("METCD_EVENT", event.kind.name());
-            child.env("METCD_REVISION", revision.to_string());
-            // Environment variables cannot contain NUL, so such keys are percent-encoded.
-            let key = match event.kv.key.contains(&0) {
-                true => metcd_client::percent_encode(&event.kv.key).into_bytes(),
-                false => event.kv.key.clone(),
-            };
-            child.env("METCD_KEY", OsString::from_vec(key));
-            child.stdin(Stdio::piped());
-        });
-        let running = running?.feed(event.kv.value.clone());
-        failed += u64::from(!succeeds(running, revision, stop.as_mut()).await?);
-    }
-    Ok(failed)
-}
-
-/// Waits for a run of the command, and reports its failure.
-async fn succeeds(mut running: Running, revision: u64, stop: impl Future<Output = u8>) -> Result<bool, CliError> {
-    let ended = tokio::select! {
-        ended = running.wait() => ended?,
-        signal = stop => {
-            // Ctrl-C does not reach a child in its own process group.
-            running.stop().await?;
-            return Err(CliError::Interrupted(signal));
-        }
-    };
-    let Some(trouble) = ended.trouble() else { return Ok(true) };
-    output::warn(&format!("the command {trouble} for revision {revision}"));
-    Ok(false)
 }

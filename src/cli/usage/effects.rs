@@ -114,6 +114,7 @@ fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'stat
         (["run"], "grace") if !has("restart") => "without --restart",
         (["import"], "once" | "etcd-user" | "etcd-cacert" | "etcd-cert" | "etcd-key") if !has("from_etcd") => "without --from-etcd",
         (["ls"], "values" | "desc") if has("count") => "with --count",
+        (["mirror"], "serializable") => "here: a stale read could move the files back in time",
         (["watch"], "prev") if has("command") => "with a command",
         _ => return None,
     })

@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         ],
     ),
     ("Coordination commands", &["lease", "lock", "elect"]),
-    ("Delivery commands", &["run", "register"]),
+    ("Delivery commands", &["mirror", "run", "register"]),
     ("Cluster commands", &["status", "health", "member", "leader", "compact", "hash"]),
     ("Usage commands", &["du", "top", "quota"]),
     ("Security commands", &["auth", "login", "logout", "user", "role", "token", "cert"]),

@@ -36,6 +36,20 @@ pub(super) const CASES: &[Case] = &[
         |stage| stage.fails(1, &["watch", "stage/a", "--from-revision", "1"], "(compacted)"),
     ),
     (
+        "mirror",
+        |stage| {
+            stage.ok(&["mirror", "--prefix=stage/", "--directory", &stage.path("mirror"), "--once"]);
+            assert_eq!(std::fs::read_to_string(stage.path("mirror/a")).unwrap(), "3");
+        },
+        |stage| {
+            stage.fails(
+                1,
+                &["mirror", "--prefix=stage/", "--directory", &stage.path("")],
+                "no file of a mirror",
+            )
+        },
+    ),
+    (
         "log",
         |stage| {
             let done = stage.server().metcd(&["log", "stage/a", "-n", "1"]);

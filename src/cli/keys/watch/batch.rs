@@ -1,17 +1,18 @@
 //! `metcd watch --batch`: runs the command once for all revisions since its last run.
 
-use std::ffi::OsString;
-use std::pin::{Pin, pin};
+use std::collections::HashSet;
+use std::pin::pin;
 use std::process::Stdio;
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt as _, stream};
-use metcd_client::watch::Event;
+use futures_util::{Stream, StreamExt as _};
+use metcd_client::watch::{Event, EventKind};
 use tokio::time::{Instant, timeout};
 
 use super::show::EventJson;
-use super::{Changes, succeeds, unless_stopped, verdict};
+use super::{Changes, WatchArgs, verdict};
 use crate::cli::CliError;
+use crate::cli::deliver::retry::{Retry, succeeds, unless_stopped};
 use crate::cli::io::process::spawn;
 
 /// A run starts after this time without a change, so that revisions from the history form one batch.
@@ -21,10 +22,18 @@ const MAX_DELAY: Duration = Duration::from_millis(500);
 /// A batch ends after the revision that reaches this size. Later revisions stay in the history of the cluster.
 const MAX_BYTES: usize = 64 << 20;
 
-/// The input of the next run.
+/// An event as a line of JSON.
+struct Line {
+    key: Vec<u8>,
+    kind: EventKind,
+    json: Vec<u8>,
+}
+
+/// The events since the start of the last run.
 #[derive(Default)]
 struct Batch {
-    lines: Vec<u8>,
+    lines: Vec<Line>,
+    bytes: usize,
     revision: u64,
     /// The result of a watch that has ended. It is reported after the run.
     end: Option<Result<(), CliError>>,
@@ -32,18 +41,21 @@ struct Batch {
 
 impl Batch {
     fn is_open(&self) -> bool {
-        self.end.is_none() && self.lines.len() < MAX_BYTES
+        self.end.is_none() && self.bytes < MAX_BYTES
     }
 
-    /// Adds one revision. Cancel safe, because the stream owns the pending read.
+    /// Adds one revision. Cancel safe.
     async fn add(&mut self, changes: &mut (impl Stream<Item = Result<(u64, Vec<Event>), CliError>> + Unpin)) {
         match changes.next().await.transpose() {
             Ok(Some((revision, events))) => {
                 self.revision = revision;
                 for event in events {
-                    // Writing an event to a vector cannot fail.
-                    let _ = serde_json::to_writer(&mut self.lines, &EventJson::of(&event));
-                    self.lines.push(b'\n');
+                    // Encoding an event cannot fail.
+                    let mut json = serde_json::to_vec(&EventJson::of(&event)).unwrap_or_default();
+                    json.push(b'\n');
+                    self.bytes += json.len();
+                    let (key, kind) = (event.kv.key, event.kind);
+                    self.lines.push(Line { key, kind, json });
                 }
             }
             end => self.end = Some(end.map(drop)),
@@ -51,28 +63,55 @@ impl Batch {
     }
 }
 
-pub(super) async fn run(command: &[OsString], changes: Changes, mut stop: Pin<&mut impl Future<Output = u8>>) -> Result<(), CliError> {
-    let mut changes = pin!(stream::try_unfold(changes, |mut changes| async move {
-        Ok(changes.next().await?.map(|change| (change, changes)))
-    }));
-    let (mut batch, mut runs, mut failed) = (Batch::default(), 0, 0);
+/// Keeps the last event of each key. A state has no deletions.
+fn keep_newest(lines: &mut Vec<Line>, is_state: bool) {
+    let mut seen = HashSet::new();
+    lines.reverse();
+    lines.retain(|line| seen.insert(line.key.clone()) && !(is_state && line.kind == EventKind::Delete));
+    lines.reverse();
+}
+
+pub(super) async fn run(args: &WatchArgs, changes: Changes, mut stop: impl Future<Output = CliError> + Unpin) -> Result<(), CliError> {
+    let mut batch = Batch {
+        revision: changes.initial.as_ref().map_or(0, |initial| initial.revision()),
+        ..Batch::default()
+    };
+    // Without its puts, a state would claim that no key exists.
+    let mut is_state = args.initial && args.only != Some(EventKind::Delete);
+    let mut changes = pin!(changes.into_stream());
+    // `input` outlives a run that is repeated.
+    let (mut input, mut retry, mut done, mut failed) = (Vec::new(), None::<Retry>, 0, 0);
     loop {
         let collect = async {
-            if batch.lines.is_empty() && batch.is_open() {
-                batch.add(&mut changes).await;
+            match &retry {
+                // A new event can be the correction of a rejected value, so it ends a long pause.
+                Some(retry) if retry.is_persistent() && !batch.lines.is_empty() => {}
+                Some(retry) => tokio::select! {
+                    () = retry.due() => {}
+                    () = batch.add(&mut changes), if retry.is_persistent() && batch.is_open() => {}
+                },
+                None if !is_state && batch.lines.is_empty() && batch.is_open() => batch.add(&mut changes).await,
+                None => {}
             }
             let begun = Instant::now();
             while batch.is_open() && begun.elapsed() < MAX_DELAY && timeout(QUIET, batch.add(&mut changes)).await.is_ok() {}
         };
-        unless_stopped(stop.as_mut(), collect).await?;
-        if batch.lines.is_empty() {
-            return batch.end.unwrap_or(Ok(())).and(verdict(failed, runs, "batches"));
+        unless_stopped(&mut stop, collect).await?;
+        input.append(&mut batch.lines);
+        batch.bytes = 0;
+        if input.is_empty() && !is_state {
+            return batch.end.unwrap_or(Ok(())).and(verdict(failed, done, "batches"));
         }
-        let running = spawn(command, |child| {
+        // A rejected value must not fail each later run, and the input must not grow with each failure.
+        if is_state || retry.as_ref().is_some_and(Retry::is_persistent) {
+            keep_newest(&mut input, is_state);
+        }
+        let running = spawn(&args.command, |child| {
+            child.env("METCD_EVENT", if is_state { "state" } else { "change" });
             child.env("METCD_REVISION", batch.revision.to_string()).stdin(Stdio::piped());
         });
-        let running = running?.feed(std::mem::take(&mut batch.lines));
-        let mut ended = pin!(succeeds(running, batch.revision, stop.as_mut()));
+        let running = running?.feed(Vec::from_iter(input.iter().map(|line| &line.json[..])).concat());
+        let mut ended = pin!(succeeds(running, batch.revision, &mut stop));
         // The watch continues during the run, so that a slow command does not fall behind a compaction.
         let is_success = loop {
             tokio::select! {
@@ -80,7 +119,16 @@ pub(super) async fn run(command: &[OsString], changes: Changes, mut stop: Pin<&m
                 () = batch.add(&mut changes), if batch.is_open() => {}
             }
         };
-        runs += 1;
-        failed += u64::from(!is_success);
+        if is_success || !args.initial {
+            (input, retry, is_state) = (Vec::new(), None, false);
+            done += 1;
+            failed += u64::from(!is_success);
+            continue;
+        }
+        let retry = retry.get_or_insert_default();
+        retry.fail();
+        if retry.is_persistent() && (args.count.is_some() || batch.end.is_some()) {
+            return batch.end.unwrap_or(Ok(())).and(verdict(1, done + 1, "batches"));
+        }
     }
 }

@@ -68,7 +68,7 @@ def _clients() -> dict[str, Client]:
         ),
         "javascript": Client(["node", HERE / "driver.mjs"]),
         "curl": Client(
-            ["sh", "-c", _recipe("config.sh")],
+            ["sh", HERE / "driver.sh"],
             lambda election, name: ["sh", "-c", leader.replace("scheduler/leader", election), "sh", name],
             has_one_address=True,
         ),

@@ -79,8 +79,7 @@ def test_configuration(cluster: Cluster, terminal: Terminal, db: metcd.Client) -
     until(lambda: all(program.lines()[-1] == "loaded changed" for program in programs))
     with cluster.crashed(0):
         db.put("config/web", "during the outage")
-        until(lambda: programs[0].lines()[-1] == "loaded during the outage")
-    until(lambda: programs[1].lines()[-1] == "loaded during the outage")
+        until(lambda: all(program.lines()[-1] == "loaded during the outage" for program in programs))
 
 
 def test_feature_flags(cluster: Cluster, terminal: Terminal) -> None:

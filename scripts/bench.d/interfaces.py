@@ -2,7 +2,8 @@
 
 The libraries run in interfaces_driver.py and examples/interfaces.rs. Both take JOB KEY COUNT, and read a value, the first revision of a
 watch or JSON lines of keys from standard input.
-Only the command line has an import and a sync, so the other interfaces send equivalent transactions.
+Only the command line has an import and a sync, so the other interfaces send equivalent transactions. `mirror` and `run` are compared with
+the `export` of the same keys.
 """
 
 import base64
@@ -29,7 +30,7 @@ from launcher import Process
 PYTHON = Path(ROOT, os.environ.get("CARGO_TARGET_DIR", "target"), "tools/python.d/bin/python")
 DRIVER = Path(__file__).with_name("interfaces_driver.py")
 # The interfaces of one language are compared with each other.
-LANGUAGES = {"curl": "C", "cli": "Rust", "rust": "Rust", "python": "Python", "asyncio": "Python", "etcdctl": "Go"}
+LANGUAGES = {"curl": "C", "cli": "Rust", "export": "Rust", "rust": "Rust", "python": "Python", "asyncio": "Python", "etcdctl": "Go"}
 # etcd's default limit of the operations in a transaction.
 BATCH = 128
 # A cell reports the median of this many runs. Cells that use more than ENOUGH_SECONDS of CPU time have fewer runs.
@@ -262,6 +263,39 @@ def syncs(cluster: Cluster, prefix: str, count: int, changes: int) -> Iterator[T
         yield Task(commands, is_synced)
 
 
+def mirrors(cluster: Cluster, prefix: str, count: int) -> Iterator[Task]:
+    """Each run writes the first state to a new directory."""
+    fill(cluster, entries := generate(prefix, count))
+    directory = Path(cluster.directory, "files")
+    flags = ["--prefix", prefix, "--directory", str(directory)]
+    commands = {"cli": Command(cli(cluster, "mirror", "--once", *flags)), "export": Command(cli(cluster, "export", *flags))}
+
+    def has_files(_output: str) -> bool:
+        files = {prefix + file.name: file.read_text() for file in directory.glob("[!.]*")}
+        shutil.rmtree(directory)
+        return files == entries
+
+    while True:
+        yield Task(commands, has_files)
+
+
+def runs(cluster: Cluster, prefix: str, count: int) -> Iterator[Task]:
+    """The time includes `env`, which prints the variables."""
+    fill(cluster, entries := generate(prefix, count))
+    commands = {"cli": Command(cli(cluster, "run", "--prefix", prefix, "--", "env")), "export": Command(cli(cluster, "export", prefix))}
+    while True:
+        yield Task(commands, shows(entries))
+
+
+def registers(cluster: Cluster, prefix: str, count: int) -> Iterator[Task]:
+    """Adds one key to a registry of `count` keys. The time includes the program, a `metcd watch` that exits when it sees the key."""
+    fill(cluster, entries := generate(prefix, count))
+    ((key, value),) = (entry := generate(f"{prefix}new/", 1)).items()
+    words = cli(cluster, "register", key, value, "--", *cli(cluster, "watch", key, "--initial", "--count", "1"))
+    while True:
+        yield Task({"cli": Command(words)}, lambda output: shows(entry)(output) and contains(cluster, prefix, entries))
+
+
 # The tasks of each job, and their arguments for each input.
 JOBS: dict[str, tuple[Callable[..., Iterator[Task]], dict[str, tuple[int, ...]]]] = {
     "get": (gets, {"100 bytes": (1, 100), "1 MB": (1, 1_000_000), "2,000 times": (2000, 100)}),
@@ -272,7 +306,12 @@ JOBS: dict[str, tuple[Callable[..., Iterator[Task]], dict[str, tuple[int, ...]]]
     "lock": (fresh(lock), {"once": (1,), "100 times": (100,)}),
     "import": (fresh(load), {"10 keys": (10,), "100,000 keys": (100_000,)}),
     "sync": (syncs, {"1 of 10 keys": (10, 1), "100 of 100,000 keys": (100_000, 100)}),
+    "mirror": (mirrors, {"10 keys": (10,), "10,000 keys": (10_000,)}),
+    "run": (runs, {"10 keys": (10,), "10,000 keys": (10_000,)}),
+    "register": (registers, {"among 10 keys": (10,), "among 10,000 keys": (10_000,)}),
 }
+# These jobs need only the program.
+ONLY_COMMANDS = {"mirror", "run", "register"}
 
 
 def cpu_seconds(cluster: Cluster) -> float:
@@ -316,9 +355,11 @@ def run(job: str, cluster: Cluster, _seconds: int) -> dict[str, float]:
     """Returns the milliseconds by `INPUT/INTERFACE`."""
     create, inputs = JOBS[job]
     is_etcd = isinstance(cluster, Etcd)
-    if not is_etcd:
+    if not is_etcd and job not in ONLY_COMMANDS:
         subprocess.run([PYTHON, "-c", "import metcd"], env=environment(cluster), check=True)
-    figures = {}
+    figures: dict[str, float] = {}
+    if is_etcd and job in ONLY_COMMANDS:
+        return figures
     for number, (label, sizes) in enumerate(inputs.items()):
         tasks = create(cluster, f"{job}{number}/", *sizes)
         task = next(tasks)
@@ -337,7 +378,9 @@ def run(job: str, cluster: Cluster, _seconds: int) -> dict[str, float]:
     return figures
 
 
-def prepare(options: Any) -> None:
+def prepare(options: Any, names: list[str]) -> None:
+    if SCENARIOS.keys() & names <= {f"interfaces-{job}" for job in ONLY_COMMANDS}:
+        return
     if not PYTHON.exists():
         raise SystemExit(f"{PYTHON} is not installed: scripts/test-tools")
     for binary in filter(None, (options.bin, options.other_bin)):

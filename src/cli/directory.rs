@@ -1,21 +1,18 @@
-//! Keys as files: the source of `metcd sync`, and the target of `metcd export --directory`.
+//! Keys as files: the target of `metcd export --directory`, and the rules that it shares with `metcd sync`.
 
 use std::collections::HashSet;
-use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
-use std::path::{Component, Path, PathBuf};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
 
-use indicatif::ProgressBar;
 use metcd_client::KeyValue;
-use metcd_setup::config::MAX_VALUE_BYTES;
+use metcd_client::text::BOM;
 
 use super::CliError;
 use super::changes::compare::State;
 use super::changes::show::Keys;
-use super::client::args::{bytes, prefix_flag, read_input};
+use super::client::args::prefix_flag;
 use super::export::{Unit, progress};
 use super::io::output::argument;
 
@@ -30,94 +27,27 @@ pub(super) fn check_prefix(prefix: &[u8]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Returns one key for each file below `root`.
-pub(super) fn read(root: &Path, prefix: &[u8]) -> Result<Vec<KeyValue>, CliError> {
-    // Kubernetes replaces this link to update all files of a ConfigMap.
-    let version = || fs::read_link(root.join("..data")).ok();
-    let (before, mut keys) = (version(), Vec::new());
-    read_below(root, prefix, &[], &mut keys, &progress("read", Unit::Keys, 0))?;
-    if version() != before {
-        return Err(CliError::Failed(format!(
-            "{} was updated while it was read: repeat the sync",
-            root.display()
-        )));
-    }
-    Ok(keys)
+/// Returns the value of a text file of one line, if the file also has a line ending or a byte-order mark.
+pub(super) fn trimmed_setting(file: &[u8]) -> Option<&[u8]> {
+    let text = str::from_utf8(file).ok()?;
+    let line = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text);
+    let line = line.strip_prefix(BOM).unwrap_or(line).as_bytes();
+    // Binary data can be valid UTF-8, and end in the byte of a newline.
+    let is_text = |byte: &u8| !byte.is_ascii_control() || b"\t\x1b".contains(byte);
+    (line.len() < file.len() && line.iter().all(is_text)).then_some(line)
 }
 
-/// Returns whether a link leads from `name` to a file outside of `root`, or to a hidden one such as `.git/config`.
-pub(super) fn leaves(root: &Path, name: &[u8]) -> bool {
-    // The links of a ConfigMap lead into a directory that starts with two dots.
-    let visible = |path: PathBuf| PathBuf::from_iter(path.iter().filter(|part| !bytes(part).starts_with(b"..")));
-    let is_inside = || {
-        let name = OsStr::from_bytes(name);
-        let file = visible(root.join(name).canonicalize().ok()?);
-        let below = file.strip_prefix(visible(without_links(root)?)).ok()?;
-        Some(below == name || !below.iter().any(|part| bytes(part).starts_with(b".")))
-    };
-    is_inside() != Some(true)
+/// Returns whether a part of a name starts with a dot.
+pub(super) fn is_hidden(name: &[u8]) -> bool {
+    name.split(|byte| *byte == b'/').any(|part| part.starts_with(b"."))
 }
 
-/// Returns the real path that a directory has if a checkout has added no link to it. A checkout controls the last name, and the names
-/// below the working directory, unless that is `/`.
-fn without_links(directory: &Path) -> Option<PathBuf> {
-    let (working, mut path) = (std::env::current_dir().ok()?, PathBuf::new());
-    for part in working.join(directory).components() {
-        match part {
-            Component::ParentDir => drop(path.pop()),
-            Component::Prefix(_) | Component::RootDir | Component::CurDir | Component::Normal(_) => path.push(part),
-        }
-    }
-    match working.parent().is_some() && path.starts_with(working) {
-        true => Some(path),
-        false => Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?)),
-    }
+/// Returns whether a key is a folder of Consul, which no file can represent.
+pub(super) fn is_folder(kv: &KeyValue) -> bool {
+    kv.key.ends_with(b"/") && kv.value.is_empty()
 }
 
-/// `parents` has the devices and inodes of the directories above.
-fn read_below(
-    directory: &Path,
-    prefix: &[u8],
-    parents: &[(u64, u64)],
-    keys: &mut Vec<KeyValue>,
-    bar: &ProgressBar,
-) -> Result<(), CliError> {
-    let unreadable =
-        |path: &Path, why: &dyn std::fmt::Display| CliError::Failed(format!("cannot read {}: {why}; nothing was written", path.display()));
-    let identity = fs::metadata(directory)
-        .map(|found| (found.dev(), found.ino()))
-        .map_err(|error| unreadable(directory, &error))?;
-    if parents.contains(&identity) {
-        return Err(unreadable(directory, &"the link forms a loop"));
-    }
-    let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-    for entry in entries.map_err(|error| unreadable(directory, &error))? {
-        let (name, path) = (entry.file_name(), entry.path());
-        if bytes(&name).starts_with(b".") {
-            continue;
-        }
-        let (key, found) = (
-            [prefix, bytes(&name)].concat(),
-            fs::metadata(&path).map_err(|error| unreadable(&path, &error))?,
-        );
-        if found.is_dir() {
-            read_below(&path, &[&key[..], b"/"].concat(), &[parents, &[identity]].concat(), keys, bar)?;
-        } else if found.is_file() {
-            let value = read_input(&path, "limits.max_value_bytes", MAX_VALUE_BYTES)?;
-            keys.push(KeyValue {
-                key,
-                value,
-                ..KeyValue::default()
-            });
-            bar.inc(1);
-        } else {
-            return Err(unreadable(&path, &"it is no regular file"));
-        }
-    }
-    Ok(())
-}
-
-/// Writes one file for each key without a lease, and returns their number.
+/// Writes one file for each key that a sync can change, and returns their number.
 ///
 /// The files are first created in a hidden directory. The file system thereby decides which names are too long or equal, such as `A` and
 /// `a`, before any file is visible.
@@ -133,26 +63,34 @@ pub(super) async fn write(root: &Path, prefix: &[u8], mut keys: State<'_>) -> Re
         .tempdir_in(root)
         .map_err(|error| failed(root, error))?;
     let (bar, mut directories, mut leased) = (progress("export", Unit::Keys, 0), HashSet::new(), Keys::default());
+    let [mut folders, mut hidden, mut inexact] = <[Keys; 3]>::default();
     while let Some(kv) = keys.next().await? {
         // A later sync would turn a lock or a registration into a permanent key.
         if kv.lease.is_some() {
             leased.add(&kv.key);
             continue;
         }
-        create_file(
-            staging.path(),
-            kv.key.get(prefix.len()..).unwrap_or_default(),
-            &kv.value,
-            &mut directories,
-        )
-        .map_err(|error| {
+        let name = kv.key.get(prefix.len()..).unwrap_or_default();
+        if is_folder(&kv) {
+            folders.add(&kv.key);
+            continue;
+        }
+        // `.` and `..` are no hidden files, but invalid names.
+        if is_hidden(name) && !name.split(|byte| *byte == b'/').any(|part| part == b"." || part == b"..") {
+            hidden.add(&kv.key);
+            continue;
+        }
+        if trimmed_setting(&kv.value).is_some() {
+            inexact.add(&kv.key);
+        }
+        create_file(staging.path(), name, &kv.value, &mut directories).map_err(|error| {
             let why = if error.kind() == io::ErrorKind::AlreadyExists {
                 "another key needs the same name".to_owned()
             } else {
                 error.to_string()
             };
             CliError::Failed(format!(
-                "cannot create a file for the key {}: {why}. No file was written: use --file instead",
+                "cannot create a file for the key {}: {why}. No file was written: rename or delete that key, or export a longer prefix",
                 argument(&kv.key)
             ))
         })?;
@@ -176,6 +114,12 @@ pub(super) async fn write(root: &Path, prefix: &[u8], mut keys: State<'_>) -> Re
     }
     bar.finish_and_clear();
     leased.report("not exported", "have a lease, and would never expire without it");
+    folders.report("not exported", "are empty folders, which a sync of a directory keeps");
+    hidden.report("not exported", "have a hidden name, which a sync of a directory keeps");
+    inexact.report(
+        "warning",
+        "have one line with a line ending or a byte-order mark, which only `metcd sync --exact` keeps. Without that flag, --check lists them all",
+    );
     Ok(bar.position())
 }
 

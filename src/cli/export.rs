@@ -45,7 +45,7 @@ pub(crate) struct ExportArgs {
     /// Output file, written atomically [default: - for standard output].
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Write one private file per key into this directory, as the source of `metcd sync`. Overwrites no file, and omits keys with a lease.
+    /// Write one private file per key into this directory, as the source of `metcd sync`. Overwrites no file, and omits leased keys, hidden names and empty folder keys.
     #[arg(long, value_name = "DIR", conflicts_with = "file")]
     directory: Option<PathBuf>,
     /// Export the keys at this revision.

@@ -4,11 +4,11 @@
 //! - The source is complete and valid before the first request.
 //! - No write replaces a version that the comparison has not seen, so a key with a lease is never changed.
 //! - Success means that the prefix was equal to the source at one revision. With `--batches`, a further comparison proves it.
-//! - A dry run prints no file from outside of the source. In CI, a link in a pull request could otherwise reveal any file.
+//! - A missing file means a deletion only where the sync has read.
+//! - `--check` prints no value, because the cluster can have secrets that the log of CI must not get.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
@@ -24,7 +24,7 @@ use super::changes::space::Space;
 use super::client::Session;
 use super::client::args::{bytes, warn_of_wildcard};
 use super::export::{Unit, progress};
-use super::import::InputArgs;
+use super::import::{FileArgs, InputArgs, Unread};
 use super::io::output::warn;
 use super::keys::consent::{confirm_prefix, confirmed_prefix_flag};
 use super::keys::kv::shortened;
@@ -32,6 +32,8 @@ use super::{CliError, directory};
 
 /// Number of comparisons before a busy prefix is an error.
 const ATTEMPTS: u64 = 10;
+/// A sync that keeps no key can delete this number without `--yes`.
+const UNCONFIRMED_DELETIONS: u64 = 10;
 
 /// `metcd sync`
 #[derive(Debug, Args)]
@@ -40,8 +42,9 @@ const ATTEMPTS: u64 = 10;
   metcd sync config/ --prefix app/ --dry-run
   metcd sync prod.env --prefix app/
 
-In a directory, each file is one key with its exact bytes. Names that start with a dot are omitted, and links are followed. A file has the \
-format env, properties, json-map or csv of `metcd import`. Keys of the prefix that the source lacks are deleted.
+In a directory, each file is one key. A text file of one line loses its line ending and its byte-order mark, and other files keep their \
+bytes. Names that start with a dot are omitted, and their keys are kept. A file has the format env, properties, json-map or csv of \
+`metcd import`. Keys of the prefix that the source lacks are deleted. A source is limited to 64 MiB.
 
 A key with a lease is never changed. If the source contains such a key, the other keys are written, and the exit code is 1.",
     mut_arg("file", |file| file.default_value(None).required(true).value_name("SOURCE").help("A directory, a file of settings, or - for standard input")),
@@ -51,18 +54,23 @@ pub(crate) struct SyncArgs {
     /// Put before each name, such as app/. Must not end in a letter or a digit.
     #[arg(long, value_name = "PREFIX")]
     prefix: OsString,
-    /// Print the differences with their values, and write nothing. Values from links out of the source are omitted.
+    /// Print the differences with their values, and write nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Like --dry-run, and exit with 3 if there is a difference.
+    /// Print the action and the key of each difference, write nothing, and exit with 3 if there is one.
     #[arg(long)]
     check: bool,
+    /// Also print the values, with --check or after the write.
+    #[arg(long)]
+    patch: bool,
     /// If one transaction exceeds a limit, write several. Clients then see a mixture of old and new values.
     #[arg(long)]
     batches: bool,
-    /// Confirm an empty source or an empty prefix.
+    /// Confirm an empty source or prefix, the deletion of the keys of an empty directory, and a sync that deletes more than 10 keys and keeps none.
     #[arg(long, short)]
     yes: bool,
+    #[command(flatten)]
+    files: FileArgs,
     #[command(flatten)]
     input: InputArgs,
 }
@@ -72,10 +80,7 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
     directory::check_prefix(prefix)?;
     warn_of_wildcard(prefix);
     confirm_prefix(prefix, args.yes || is_dry, "lets the sync delete each key of the cluster")?;
-    if is_dry {
-        check_link(&args.input.file)?;
-    }
-    let mut source = args.input.read_settings(prefix)?;
+    let (mut source, unread) = args.input.read_source(prefix, &args.files)?;
     source.sort_unstable_by(|one, other| one.key.cmp(&other.key));
     if let Some(KeyValue { key, .. }) = source.iter().find(|kv| kv.key.len() > MAX_KEY_BYTES) {
         return Err(CliError::Failed(format!(
@@ -94,10 +99,13 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
         session: &session,
         args,
         source,
+        unread,
         report: Report::default(),
+        hidden: BTreeSet::new(),
         leased: Keys::default(),
         before_batches: None,
     };
+    sync.report.hides_values = args.check && !args.patch;
     let planned = sync.converge(is_dry).await.inspect_err(|_| {
         sync.report
             .revert
@@ -109,7 +117,10 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
             "note: batches have no single revision, so their undo is a restore, which also undoes the changes of other clients since their start",
         );
     }
-    sync.report.concealed = linked_keys(&args.input.file, prefix, &planned);
+    let mut hidden = Keys::default();
+    sync.hidden.iter().for_each(|key| hidden.add(key));
+    hidden.report("omitted", "have a hidden name, so they are neither written nor deleted");
+    sync.report.hidden = hidden.count;
     sync.report.skipped = sync.leased.count;
     sync.leased
         .report("not written", "are attached to a live lease, and a sync never changes such keys");
@@ -126,33 +137,15 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
     }
 }
 
-/// Rejects a linked file of settings. Its lines would be printed as names too.
-fn check_link(source: &Path) -> Result<(), CliError> {
-    let is_file = source.is_file() && source != Path::new("-") && source != Path::new("/dev/stdin");
-    match source.parent().zip(source.file_name()) {
-        Some((parent, name)) if is_file && directory::leaves(parent, bytes(name)) => Err(CliError::Failed(format!(
-            "a link leads from {} to another directory or a hidden name, and a dry run would print that file: if you trust it, specify \
-             its real path",
-            source.display()
-        ))),
-        _ => Ok(()),
-    }
-}
-
-/// Returns the keys whose files are outside of a source directory.
-fn linked_keys(source: &Path, prefix: &[u8], planned: &[Difference]) -> HashSet<Vec<u8>> {
-    let planned = if source.is_dir() { planned } else { &[] };
-    let keys = planned.iter().filter_map(|difference| Some(&difference.new.as_ref()?.key));
-    keys.filter(|key| directory::leaves(source, &key[prefix.len()..]))
-        .cloned()
-        .collect()
-}
-
 struct Sync<'a> {
     session: &'a Session,
     args: &'a SyncArgs,
     source: Vec<KeyValue>,
+    /// `None` for a file of settings.
+    unread: Option<Unread>,
     report: Report,
+    /// The hidden names of the source and of the cluster.
+    hidden: BTreeSet<Vec<u8>>,
     /// The keys of the source that have a lease in the cluster.
     leased: Keys,
     /// The revision of the comparison before the first batch.
@@ -173,20 +166,31 @@ impl Sync<'_> {
                 }
                 compared => compared?,
             };
+            match self.doubt(&differences) {
+                Some(doubt) if is_dry => warn(&format!("warning: the sync needs --yes, because {doubt}")),
+                Some(doubt) => return Err(CliError::Usage(format!("{doubt}, or confirm with --yes"))),
+                None => {}
+            }
             if is_dry || differences.is_empty() {
                 return Ok(differences);
             }
-            let writes = Vec::from_iter(differences.into_iter().map(|difference| difference.write()));
+            let writes = Vec::from_iter(differences.iter().map(Difference::write));
+            // Without --patch, the values need no memory during the write.
+            let patch = self.args.patch.then_some(differences).into_iter().flatten();
             match guard.apply(self.session, bytes(&self.args.prefix), revision, &writes).await? {
                 Attempt::Applied { revision } => {
                     self.report.add_transaction(self.session, revision, &writes);
+                    self.report.patch.extend(patch);
                     return Ok(Vec::new());
                 }
                 Attempt::Conflict => tokio::time::sleep(Duration::from_millis(rand::random_range(0..20 * attempt))).await,
                 Attempt::TooLarge(excess) if excess.error.code() == Some("value_too_large") => {
                     return Err(largest_value(&writes, &excess.error));
                 }
-                Attempt::TooLarge(_) if self.args.batches => self.write_batches(revision, writes).await?,
+                Attempt::TooLarge(_) if self.args.batches => {
+                    self.write_batches(revision, writes).await?;
+                    self.report.patch.extend(patch);
+                }
                 Attempt::TooLarge(excess) => {
                     return Err(CliError::Failed(format!(
                         "{} changes and the comparisons of {} unchanged keys do not fit into one transaction, so nothing was written: {}",
@@ -202,16 +206,54 @@ impl Sync<'_> {
         )))
     }
 
+    /// Returns the reason if the deletions suggest an incomplete checkout or a wrong prefix.
+    fn doubt(&self, differences: &[Difference]) -> Option<String> {
+        if self.args.yes {
+            return None;
+        }
+        let empty = self.unread.as_ref().map(|unread| &unread.empty).filter(|empty| !empty.is_empty());
+        let (mut deleted, mut below_empty) = (Keys::default(), Keys::default());
+        for key in differences.iter().filter(|key| key.new.is_none()).map(Difference::key) {
+            deleted.add(key);
+            let mut directories = (0..key.len()).filter(|end| key[*end] == b'/').map(|end| &key[..=end]);
+            if empty.is_some_and(|empty| directories.any(|directory| empty.contains(directory))) {
+                below_empty.add(key);
+            }
+        }
+        if below_empty.count > 0 {
+            return Some(format!(
+                "{below_empty} would be deleted, and their directory is empty: fetch a missing submodule, or remove the directory"
+            ));
+        }
+        let keeps_one = self.report.unchanged > 0 || differences.iter().any(|key| key.effect() == Effect::Overwrite);
+        // After a batch, the first comparison has already passed.
+        if deleted.count > UNCONFIRMED_DELETIONS && !keeps_one && self.before_batches.is_none() {
+            return Some(format!("{deleted} would be deleted, and no key would be kept: check the prefix"));
+        }
+        None
+    }
+
     async fn compare(&mut self) -> Result<(Vec<Difference>, PrefixGuard, u64), ClientError> {
         let (current, revision) = State::at(self.session, bytes(&self.args.prefix), None).await?;
         let (mut guard, mut unchanged) = (PrefixGuard::default(), 0);
         self.leased = Keys::default();
+        self.hidden = self.unread.as_ref().map(|unread| unread.hidden.clone()).unwrap_or_default();
         let select = |key: &Difference| {
             let is_unchanged = key.has_equal_values();
             key.old.iter().for_each(|old| guard.add(old, is_unchanged));
             if key.old.as_ref().is_some_and(|old| old.lease.is_some()) {
                 key.new.iter().for_each(|new| self.leased.add(&new.key));
                 return false;
+            }
+            // A directory cannot have these keys.
+            if let (Some(_), Some(old)) = (&self.unread, &key.old) {
+                if directory::is_hidden(old.key.get(self.args.prefix.len()..).unwrap_or_default()) {
+                    self.hidden.insert(old.key.clone());
+                    return false;
+                }
+                if directory::is_folder(old) {
+                    return false;
+                }
             }
             unchanged += u64::from(is_unchanged);
             !is_unchanged
@@ -249,7 +291,7 @@ impl Sync<'_> {
             let mut rejection = None;
             let count = |write: &Write<Effect>, result| match result {
                 KeyResult::Written => {
-                    self.report.count(write.origin);
+                    self.report.add_write(write);
                     (self.before_batches, self.report.revert) = (Some(start), Some(undo.clone()));
                 }
                 // The next comparison finds the key.

@@ -8,16 +8,16 @@ use metcd_harness::assert_contains;
 use crate::import::{clear, imports, rejects};
 use crate::support::{Server, run};
 
-/// Returns each format with a file that sets `a` to 1, and in its second line, `city`.
+/// Returns each format with a file that sets `a` to 1, and in its third line, `city`.
 fn files(city: &str) -> [(&'static str, String); 5] {
     [
-        ("env", format!("a=1\ncity={city}\n")),
-        ("properties", format!("a: 1\ncity: {city}\n")),
-        ("csv", format!("a;1\ncity;{city}\n")),
-        ("json-map", format!("{{\"a\":1,\n\"city\":\"{city}\"}}\n")),
+        ("env", format!("#\na=1\ncity={city}\n")),
+        ("properties", format!("#\na: 1\ncity: {city}\n")),
+        ("csv", format!("key;value\na;1\ncity;{city}\n")),
+        ("json-map", format!("{{\n\"a\":1,\n\"city\":\"{city}\"}}\n")),
         (
             "json",
-            format!("{{\"key\":\"a\",\"value\":\"1\"}}\n{{\"key\":\"city\",\"value\":\"{city}\"}}\n"),
+            format!("{{\"key\":\"a\",\"value\":\"1\"}}\n\n{{\"key\":\"city\",\"value\":\"{city}\"}}\n"),
         ),
     ]
 }
@@ -69,7 +69,7 @@ fn another_encoding_needs_its_label() {
     ] {
         for (format, text) in files(city) {
             let (bytes, ..) = Encoding::for_label(label.as_bytes()).unwrap().encode(&text);
-            assert_rejected(&server, &["--format", format], &bytes, "line 2: not UTF-8");
+            assert_rejected(&server, &["--format", format], &bytes, "line 3: not UTF-8");
             assert_imported(&server, &["--format", format, "--encoding", label], &bytes, city);
         }
     }

@@ -1,6 +1,6 @@
 //! Input formats of `import`, and errors for the files of other programs.
 
-use metcd_harness::{assert_contains, program};
+use metcd_harness::program;
 
 use crate::support::{Done, Server, is_one_error, marked_utf16, metcd, run, succeeds};
 
@@ -170,6 +170,13 @@ fn only_its_own_pages_complete_a_list() {
         first.clone() + &get(&format!("start=a/2&end=a0&revision={revision}")),
         7,
     );
+    let at = |query: &str| get(&format!("{query}&revision={revision}"));
+    let (middle, last) = (at("start=a/3&end=a0&limit=3"), at("start=a/6&end=a0"));
+    imports(&server, &[], format!("{first}{middle}{last}"), 6);
+    rejects(&server, &[], format!("{first}{middle}"), "5 of 6 keys");
+    rejects(&server, &[], format!("{first}{last}"), "2 of 6 keys");
+    imports(&server, &[], at("limit=6") + &get("start=b"), 10);
+    imports(&server, &[], at("start=a/2&end=b/2&limit=2") + &at("start=a/4&end=b/2"), 6);
     let export = server.ok(&["export", "b/"]);
     for rest in [
         other.clone(),
@@ -385,8 +392,12 @@ fn variables_that_a_shell_prints_keep_their_values() {
         clear(&server);
     }
     assert!(imports(&server, &["--format", "env"], "", 0).contains("contains no keys"));
-    let stderr = imports(&server, &["--format", "env"], "REDIS0_HOST=a\nTITLE=Issue #12\n", 2);
-    assert_contains(&stderr, &["read as a comment", "first in line 2"]);
+    rejects(
+        &server,
+        &["--format", "env"],
+        "REDIS0_HOST=a\nTITLE=Issue #12\n",
+        "line 2: `#` can start a comment",
+    );
 }
 
 #[test]

@@ -33,7 +33,7 @@ fn only_the_last_value_of_a_repeated_key_is_written() {
     for (format, content) in [
         ("--format=env", joined("=", "\n")),
         ("--format=properties", joined(": ", "\n")),
-        ("--format=csv", joined(",", "\n")),
+        ("--format=csv", format!("key,value\n{}", joined(",", "\n"))),
         ("--format=json-map", format!("{{\"{}\"}}", joined("\":\"", "\",\""))),
     ] {
         let preview = import(&server, "file", &content, &[format, "--dry-run"]);
@@ -97,15 +97,6 @@ fn an_empty_file_of_settings_is_valid() {
 }
 
 #[test]
-fn a_reference_in_an_env_file_stays_text_and_causes_a_warning() {
-    let server = Server::start();
-    let done = import(&server, ".env", "HOST=db\nA='${HOST}'\nURL=\"first\n${HOST}\"\nB=$HOST\n", &[]);
-    let warning = "is stored as text: replace it with its value, or put the value in single quotes (affected lines: 2, first in line 4)";
-    done.reports(0, &[warning]);
-    assert_eq!(server.ok(&["get", "URL"]), "first\n${HOST}");
-}
-
-#[test]
 fn the_name_selects_env_and_properties_unless_the_file_has_json() {
     let server = Server::start();
     for (name, content) in [
@@ -146,7 +137,7 @@ fn a_nested_file_is_stored_as_one_value_by_its_advice() {
         assert_eq!(server.ok(&["get", "KEY"]), content);
     }
     let forced = import(&server, "settings", yaml, &["--format=properties"]);
-    forced.reports(0, &["looks like YAML"]);
+    forced.reports(1, &["looks like YAML"]);
     let flat = import(&server, "settings", "a.b=1\nempty:\nc: 2\n", &["--format=properties"]);
     assert_eq!((flat.code, &*flat.stderr), (0, ""));
 }

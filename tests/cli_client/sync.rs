@@ -1,5 +1,7 @@
 //! Configuration as code: `sync`, `export --directory`, `diff --prefix`, `revert` and the filters of `log`.
 
+mod source;
+
 use std::collections::BTreeMap;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
@@ -83,7 +85,7 @@ fn a_sync_reaches_its_source_and_its_revert_restores_the_earlier_state() {
             source.extend(values.get(random.random_range(0..7)).map(|value| (name.to_owned(), value.to_vec())));
         }
         let (dir, earlier, start) = (directory(&source), files(&server), revision(&server));
-        let args = ["sync", name(&dir), "--prefix=app/", "--yes"];
+        let args = ["sync", name(&dir), "--prefix=app/", "--yes", "--exact"];
         let differs = u64::from(source != earlier);
         assert_eq!(
             server.metcd(&[&args[..], &["--check"]].concat()).code,
@@ -100,8 +102,8 @@ fn a_sync_reaches_its_source_and_its_revert_restores_the_earlier_state() {
             "seed {seed}"
         );
         let copy = tempfile::tempdir().unwrap();
-        server.ok(&["export", "app/", "--directory", name(&copy)]);
-        server.ok(&["sync", name(&copy), "--prefix=app/", "--check"]);
+        server.metcd(&["export", "app/", "--directory", name(&copy)]).reports(0, &[]);
+        server.ok(&["sync", name(&copy), "--prefix=app/", "--check", "--exact"]);
         let Some(revert) = done["revert"].as_str() else { continue };
         prepare(&server, &["put later 1"]);
         run(as_printed(revert, dir.path()).env("METCD_ENDPOINTS", &server.url), b"").reports(0, &[]);
@@ -341,15 +343,17 @@ fn a_config_map_is_read_and_a_bad_source_writes_nothing() {
         (".", "loop"),
         ("missing", "No such file"),
         ("bad", "symbolic links"),
-        ("/dev/null", "no regular file"),
+        ("/dev/null", "--follow-links"),
     ] {
         symlink(target, dir.path().join("bad")).unwrap();
         server.fails_with(1, &args, why);
         std::fs::remove_file(dir.path().join("bad")).unwrap();
     }
+    symlink("/dev/null", dir.path().join("bad")).unwrap();
+    server.fails_with(1, &[&args[..], &["--follow-links"]].concat(), "no regular file");
     server.fails_with(2, &["sync", name(&dir), "--prefix=app"], "--prefix app/");
     server.fails_with(2, &["sync", name(&dir), "--prefix="], "--yes");
-    server.fails_with(2, &[&args[..], &["--format=env"]].concat(), "exact bytes");
+    server.fails_with(2, &[&args[..], &["--format=env"]].concat(), "is one key");
     sync(&server, "", &[]).reports(2, &["--yes"]);
     sync(&server, "a=2 nonsense", &[]).reports(1, &["line 2", "nothing was written"]);
     sync(&server, &format!("{}=1", "n".repeat(4093)), &[]).reports(1, &["4096 bytes"]);
@@ -358,66 +362,6 @@ fn a_config_map_is_read_and_a_bad_source_writes_nothing() {
     assert_eq!((settings(&server).as_str(), revision(&server)), ("a=1 sub/b=2", 2));
     from_json(r#"{"a": 1, "b": true, "a": 2}"#).reports(0, &["repeated"]);
     assert_eq!(settings(&server), "a=2 b=true");
-}
-
-#[test]
-fn a_dry_run_prints_no_value_from_outside_of_the_source() {
-    let server = Server::start();
-    let outside = directory([
-        ("token", "secret"),
-        ("home/key", "secret"),
-        ("home/deep/key", "secret"),
-        ("home/a.env", "secret="),
-    ]);
-    let checkout = directory([
-        ("app/..2027/a", "public"),
-        ("app/..2027/items/b.env", "b=public"),
-        ("app/.git/config", "secret"),
-        (".env", "a=public"),
-        ("deep/key", "public"),
-    ]);
-    let path = |name: &str| checkout.path().join(name).to_str().unwrap().to_owned();
-    for (link, target) in [
-        ("app/..data", "..2027"),
-        ("app/a", "..data/a"),
-        ("app/items", "..data/items"),
-        ("app/git", ".git/config"),
-    ] {
-        symlink(target, path(link)).unwrap();
-    }
-    for (link, target) in [
-        ("app/file", "token"),
-        ("app/sub", "home"),
-        ("linked", "home"),
-        ("ci", "home/deep"),
-        ("prod.env", "home/a.env"),
-    ] {
-        symlink(outside.path().join(target), path(link)).unwrap();
-    }
-    let absolute = path("linked");
-    for (source, code, shown) in [
-        ("app", 0, &["public", "app/file", "app/git", "app/sub/key"][..]),
-        ("./app/..2027/..", 0, &["public", "app/file"]),
-        (&absolute, 0, &["app/key"]),
-        ("linked/deep/", 0, &["app/key"]),
-        ("ci/../deep", 0, &["app/key"]),
-        ("app/items", 0, &["public"]),
-        ("app/items/b.env", 0, &["public"]),
-        (".env", 0, &["public"]),
-        ("prod.env", 1, &["real path"]),
-        ("linked/a.env", 1, &["real path"]),
-    ] {
-        for format in ["-oplain", "-ojson"] {
-            let args = ["sync", source, "--prefix=app/", "--dry-run", format];
-            let done = run(server.command().current_dir(checkout.path()).args(args), b"");
-            let output = done.text() + &done.stderr;
-            assert_eq!(done.code, code, "{output}");
-            assert_contains(&output, shown);
-            assert_lacks(&output, &["secret"]);
-        }
-    }
-    server.ok(&["sync", &path("app"), "--prefix=app/"]);
-    assert_contains(&settings(&server), &["a=public file=secret git=secret"]);
 }
 
 #[test]
@@ -431,7 +375,6 @@ fn an_export_to_a_directory_writes_all_files_or_none() {
         "/root",
         "b/",
         "b//d",
-        ".hidden",
         "b/./d",
         "a/file",
         "b",

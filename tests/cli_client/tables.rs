@@ -9,32 +9,29 @@ const CSV: &[&str] = &["--format", "csv"];
 fn spreadsheet_dialects_yield_the_same_keys() {
     let server = Server::start();
     let utf16 = marked_utf16("a\t1,5\r\nb\tä €\r\n");
-    for (input, warning) in [
-        ("a,\"1,5\"\nb,ä €".as_bytes(), ""),
-        ("\u{feff}a,\"1,5\",\r\n,,\r\n\r\nb,ä €,\r\n,,\r\n".as_bytes(), ""),
-        ("a;1,5\rb;ä €\r".as_bytes(), ""),
-        ("sep=;\r\n\"a\";\"1,5\"\r\n\"b\";\"ä €\"\r\n".as_bytes(), ""),
-        (";;\n;a;1,5\n;b;ä €\n".as_bytes(), ""),
-        ("Value|Key\n1,5|a\nä €|b\n".as_bytes(), ""),
-        (&utf16, ""),
+    for (input, header_line, warning) in [
+        ("a,\"1,5\"\nb,ä €".as_bytes(), "0", ""),
+        ("\u{feff}a,\"1,5\",\r\n,,\r\n\r\nb,ä €,\r\n,,\r\n".as_bytes(), "0", ""),
+        ("a;1,5\rb;ä €\r".as_bytes(), "0", ""),
+        ("sep=;\r\n\"a\";\"1,5\"\r\n\"b\";\"ä €\"\r\n".as_bytes(), "0", ""),
+        (";;\n;a;1,5\n;b;ä €\n".as_bytes(), "0", ""),
+        ("Value|Key\n1,5|a\nä €|b\n".as_bytes(), "", ""),
+        (&utf16, "0", ""),
         (
-            "a;1,5;\nb;ä €;note\n".as_bytes(),
-            "other cells are ignored (affected rows: 1, first in line 2)",
+            "key;value;note\na;1,5;\nb;ä €;note\n".as_bytes(),
+            "",
+            "other cells are ignored (affected rows: 1, first in line 3)",
         ),
-        (
-            "Settings, May\n\nName;Value\na;1,5\nb;ä €\n".as_bytes(),
-            "above the header in line 3",
-        ),
+        ("Settings, May\n\nName;Value\na;1,5\nb;ä €\n".as_bytes(), "3", ""),
     ] {
-        let stderr = imports(&server, CSV, input, 2);
-        let has_header = String::from_utf8_lossy(input).contains("Value");
+        let mut flags = CSV.to_vec();
+        if !header_line.is_empty() {
+            rejects(&server, CSV, input, &format!("--header-line {header_line}"));
+            flags.extend(["--header-line", header_line]);
+        }
+        let stderr = imports(&server, &flags, input, 2);
         assert!(
-            stderr.contains(warning) && stderr.contains("imported as data") != has_header,
-            "{stderr}"
-        );
-        assert_eq!(
-            stderr.lines().count(),
-            usize::from(!warning.is_empty()) + usize::from(!has_header),
+            stderr.contains(warning) && stderr.lines().count() == usize::from(!warning.is_empty()),
             "{stderr}"
         );
         assert_eq!(server.ok(&["ls", "--values"]), "a\t1,5\nb\tä €\n", "{}", input.escape_ascii());
@@ -45,8 +42,8 @@ fn spreadsheet_dialects_yield_the_same_keys() {
 #[test]
 fn cells_are_verbatim_and_ttl_column_is_applied() {
     let server = Server::start();
-    let input = "key,value,ttl\na,\"x\r\n\"\"y\"\";\",\nb,,1h\nc, 007,\nd,5\" disk,\n";
-    assert!(imports(&server, CSV, input, 4).contains("is kept (affected rows: 1, first in line 5)"));
+    let input = "key,value,ttl\na,\"x\r\n\"\"y\"\";\",\nb,,1h\nc,\" 007\",\nd,5\" disk,\n";
+    assert_eq!(imports(&server, CSV, input, 4), "");
     for (key, value) in [("a", "x\r\n\"y\";"), ("b", ""), ("c", " 007"), ("d", "5\" disk")] {
         let kv = server.json(&["get", key]);
         assert_eq!((kv["value"].as_str(), kv["lease"].is_string()), (Some(value), key == "b"));

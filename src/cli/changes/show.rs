@@ -1,7 +1,5 @@
 //! Prints differences: one line per key, a unified diff, or a summary.
 
-use std::collections::HashSet;
-
 use metcd_client::KeyValue;
 use metcd_client::v1::set_bytes;
 use serde::{Serialize, Serializer};
@@ -154,9 +152,16 @@ pub(in crate::cli) struct Report {
     pub(in crate::cli) revision: Option<u64>,
     /// The command that undoes the writes.
     pub(in crate::cli) revert: Option<String>,
-    /// The keys whose values a dry run does not print.
+    /// The number of hidden names that a sync has omitted.
+    pub(in crate::cli) hidden: u64,
     #[serde(skip)]
-    pub(in crate::cli) concealed: HashSet<Vec<u8>>,
+    pub(in crate::cli) deleted_keys: Keys,
+    /// A dry run prints only the action and the key of each difference.
+    #[serde(skip)]
+    pub(in crate::cli) hides_values: bool,
+    /// The written differences that precede the summary.
+    #[serde(skip)]
+    pub(in crate::cli) patch: Vec<Difference>,
 }
 
 impl Report {
@@ -169,9 +174,16 @@ impl Report {
         } += 1;
     }
 
+    pub(in crate::cli) fn add_write(&mut self, write: &Write<Effect>) {
+        self.count(write.origin);
+        if write.origin == Effect::Delete {
+            self.deleted_keys.add(&write.key);
+        }
+    }
+
     /// Records the revision of the last transaction, and its revert unless earlier writes need another command.
     pub(in crate::cli) fn add_transaction(&mut self, session: &Session, revision: u64, writes: &[Write<Effect>]) {
-        writes.iter().for_each(|write| self.count(write.origin));
+        writes.iter().for_each(|write| self.add_write(write));
         self.revision = Some(revision);
         self.revert.get_or_insert(format!("metcd revert {revision}{}", session.flags));
     }
@@ -181,19 +193,15 @@ impl Report {
         planned.into_iter().flatten().for_each(|difference| self.count(difference.effect()));
         let mut json = json!(self);
         json["dry_run"] = planned.is_some().into();
-        let to_json = |difference: &Difference| match self.concealed.contains(difference.key()) {
+        let to_json = |difference: &Difference| match self.hides_values {
             true => difference.to_json_without_values(),
             false => difference.to_json(),
         };
-        let print_one = |difference: &Difference| match self.concealed.contains(difference.key()) {
-            true => print(&format!(
-                "{} {}: the value is not shown, because a link leads out of the source or to a hidden name\n",
-                difference.effect().verb(),
-                argument(difference.key())
-            )),
+        let print_one = |difference: &Difference| match self.hides_values {
+            true => print(&format!("{} {}\n", difference.effect().verb(), argument(difference.key()))),
             false => difference.print(None),
         };
-        match (planned, session.format) {
+        match (planned.or((!self.patch.is_empty()).then_some(&self.patch[..])), session.format) {
             (Some(planned), Format::Json) => json["changes"] = planned.iter().map(to_json).collect(),
             (Some(planned), Format::Plain | Format::Table) => planned.iter().try_for_each(print_one)?,
             (None, _) => {}
@@ -206,12 +214,19 @@ impl Report {
             skipped,
             revision,
             revert,
-            concealed: _,
+            hidden,
+            deleted_keys,
+            ..
         } = &*self;
         let start = if planned.is_some() { "dry run" } else { "nothing written" };
         let start = revision.map_or(start.to_owned(), |revision| format!("revision {revision}"));
         let mut text = format!("{start}: {created} created, {overwritten} overwritten, {deleted} deleted, {unchanged} unchanged");
         text.extend((*skipped > 0).then(|| format!(", {skipped} skipped")));
+        text.extend((*hidden > 0).then(|| format!(", {hidden} hidden")));
+        if deleted_keys.count > 0 {
+            text += &format!("\ndeleted {deleted_keys}");
+            json["first_deleted"] = json!(deleted_keys.names);
+        }
         text.extend(
             revert
                 .iter()

@@ -11,7 +11,7 @@ use serde_json::Value;
 pub(super) type Fields = Vec<(String, Value)>;
 
 /// A key to set.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) key: Vec<u8>,
     /// `None` if etcd omitted the value because it is empty or was not requested.

@@ -1,7 +1,7 @@
 //! The syntax of `.env` files, and of the variables that `export -p` and `declare -p` print.
 //!
-//! Shells, Docker and the dotenv libraries disagree about several notations. A notation with two plausible meanings causes a warning, and
-//! shell code that is not one assignment is an error. No message contains a part of a line, because values can be secrets.
+//! Shells, Docker and the dotenv libraries disagree about several notations. A notation with two plausible meanings is an error, and so
+//! is shell code that is not one assignment. No message contains a part of a line, because values can be secrets.
 
 use std::io::BufRead;
 
@@ -9,10 +9,10 @@ use super::flat::Flat;
 use super::json::InputError;
 use crate::cli::io::output::is_unseen;
 
-const COMMENT: &str = "the text from `#` on is read as a comment: put the value in quotes if it includes that text";
-const REFERENCE: &str =
-    "a reference such as ${NAME} or $NAME is stored as text: replace it with its value, or put the value in single quotes";
-const PATH: &str = "\\n, \\r and \\t in double quotes are read as control characters: put a Windows path in single quotes";
+const COMMENT: &str = "`#` can start a comment or belong to the value: write A='text #1' for text, or A=text # comment";
+const REFERENCE: &str = "a reference such as ${NAME} or $NAME is not expanded: replace it with its value. For text, write A='${NAME}' or \
+                         A=\"\\${NAME}\"";
+const PATH: &str = "\\n, \\r and \\t in double quotes are control characters: write a Windows path as A='C:\\temp'";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Quote {
@@ -49,7 +49,7 @@ impl<R: BufRead> Flat<R> {
     }
 
     /// As in a shell, `#` starts a comment only after whitespace.
-    fn unquoted<'a>(&mut self, text: &'a str, is_shell: bool) -> Result<&'a str, InputError> {
+    fn unquoted<'a>(&self, text: &'a str, is_shell: bool) -> Result<&'a str, InputError> {
         // The value of `NAME=# text` is `#` in a shell, and empty in most libraries.
         let is_bare_comment = text.starts_with("# ") || text.starts_with("#\t");
         let start = text
@@ -59,7 +59,7 @@ impl<R: BufRead> Flat<R> {
         let (value, comment) = text.split_at(if is_bare_comment { 0 } else { start.unwrap_or(text.len()) });
         let is_spaced = |comment: &str| comment.is_empty() || comment.starts_with(char::is_whitespace);
         if is_bare_comment || !is_spaced(comment.trim_start().trim_start_matches('#')) {
-            self.warn(COMMENT);
+            return Err(self.wrong(COMMENT));
         }
         let value = value.trim();
         let is_assignment = |word: &str| word.split_once('=').is_some_and(|(name, _)| is_identifier(name));
@@ -68,7 +68,7 @@ impl<R: BufRead> Flat<R> {
             return Err(self.wrong("shell code follows the value: write one NAME=VALUE per line, or put the value in quotes"));
         }
         if has_reference(value.as_bytes()) {
-            self.warn(REFERENCE);
+            return Err(self.wrong(REFERENCE));
         }
         Ok(value)
     }
@@ -82,7 +82,7 @@ impl<R: BufRead> Flat<R> {
             let after = take_quoted(rest, quote, &mut value);
             let (taken, _) = rest.split_at(rest.len() - after.map_or(0, <[u8]>::len));
             if quote == Quote::Double && has_reference(taken) {
-                self.warn(REFERENCE);
+                return Err(self.wrong(REFERENCE));
             }
             let Some(after) = after else {
                 let next = self.read_line()?;
@@ -107,14 +107,14 @@ impl<R: BufRead> Flat<R> {
         }
         // A `#` directly after the quote can belong to a value that contains a quote.
         if rest.starts_with(b"#") {
-            self.warn(COMMENT);
+            return Err(self.wrong(COMMENT));
         }
         if !matches!(rest.trim_ascii(), [] | [b'#', ..]) {
             return Err(self.wrong("text follows the closing quote: put a value that contains \" in single quotes, or write \\\""));
         }
         let is_path = matches!(text.as_bytes(), [drive, b':', b'\\', ..] if drive.is_ascii_alphabetic()) || text.starts_with("\\\\");
         if quote == Quote::Double && is_path && value.iter().any(u8::is_ascii_control) {
-            self.warn(PATH);
+            return Err(self.wrong(PATH));
         }
         String::from_utf8(value)
             .map_err(|_| self.wrong("the escapes do not form UTF-8: import a binary value as JSON, with `value_base64`"))
@@ -215,18 +215,14 @@ mod tests {
     use super::super::flat::Syntax;
     use super::*;
 
-    /// Returns the entries as `NAME=value`, and the warnings.
-    fn read(text: &str) -> Result<(Vec<String>, Vec<String>), InputError> {
-        let mut flat = Flat::new(text.as_bytes(), Syntax::Env);
-        let entries = std::iter::from_fn(|| flat.next().transpose());
-        let entries: Result<_, _> = entries
-            .map(|entry| entry.map(|(_, name, value)| format!("{name}={value}")))
-            .collect();
-        Ok((entries?, flat.warnings().collect()))
+    /// Returns the entries as `NAME=value`.
+    fn read(text: &str) -> Result<Vec<String>, InputError> {
+        let entries = Flat::new(text.as_bytes(), Syntax::Env).map(|entry| entry.map(|(_, entry)| [entry.key, entry.value.unwrap()]));
+        entries.map(|pair| Ok(String::from_utf8(pair?.join(&b'=')).unwrap())).collect()
     }
 
     #[test]
-    fn unambiguous_lines_are_read_without_a_warning() {
+    fn unambiguous_lines_are_read() {
         for (text, wanted) in [
             ("# comment\r\n\nA=1\r\n", "A=1"),
             ("export B = two words  # why", "B=two words"),
@@ -251,25 +247,24 @@ mod tests {
             ("A='it'\\''s'", "A=it's"),
             ("export A=''\"'\"'a'\"'\"", "A='a'"),
         ] {
-            assert_eq!(read(text), Ok((vec![wanted.to_owned()], Vec::new())), "{text}");
+            assert_eq!(read(text), Ok(vec![wanted.to_owned()]), "{text}");
         }
     }
 
     #[test]
-    fn ambiguous_lines_cause_one_warning_of_each_kind() {
-        for (text, wanted, warning) in [
-            ("A = #ff0000\n", "A=", COMMENT),
-            ("A=Issue #12\n", "A=Issue", COMMENT),
-            ("A=# unset\n", "A=", COMMENT),
-            ("A=\"a\"#b\"\n", "A=a", COMMENT),
-            ("A=\"C:\\temp\"\n", "A=C:\temp", PATH),
-            ("A=${HOST}:${PORT}\n", "A=${HOST}:${PORT}", REFERENCE),
-            ("A=\"http://$HOST\"\n", "A=http://$HOST", REFERENCE),
-            ("A=\"\\\\${HOST:-a}/\"\n", "A=\\${HOST:-a}/", REFERENCE),
-            ("export A=$(hostname)\n", "A=$(hostname)", REFERENCE),
+    fn ambiguous_lines_are_rejected() {
+        for (text, why) in [
+            ("A = #ff0000\n", COMMENT),
+            ("A=Issue #12\n", COMMENT),
+            ("A=# unset\n", COMMENT),
+            ("A=\"a\"#b\"\n", COMMENT),
+            ("A=\"C:\\temp\"\n", PATH),
+            ("A=${HOST}:${PORT}\n", REFERENCE),
+            ("A=\"http://$HOST\"\n", REFERENCE),
+            ("A=\"\\\\${HOST:-a}/\"\n", REFERENCE),
+            ("export A=$(hostname)\n", REFERENCE),
         ] {
-            let warning = format!("{warning} (affected lines: 2, first in line 1)");
-            assert_eq!(read(&text.repeat(2)), Ok((vec![wanted.to_owned(); 2], vec![warning])));
+            assert_eq!(read(text), Err(InputError::new(1, why)), "{text}");
         }
     }
 

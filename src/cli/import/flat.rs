@@ -1,11 +1,13 @@
 //! Reads files with one name and value per line: Java properties, and `.env` files with the syntax in [`super::env`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::BufRead;
 
+use super::entry::Entry;
 use super::json::InputError;
 
-const YAML: &str = "the input looks like YAML, and properties have no nesting or lists: check the keys with --dry-run";
+const YAML: &str = "the line looks like YAML, and properties have no nesting or lists: store a YAML file as one value. In properties, write \
+                    an empty value as `name=`, and a leading dash as `\\-`";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Syntax {
@@ -21,8 +23,6 @@ pub(super) struct Flat<R> {
     line: u64,
     /// Buffered lines of a file that uses only CR as its line ending.
     ahead: VecDeque<String>,
-    /// The first line and the number of lines of each warning.
-    warnings: BTreeMap<&'static str, (u64, u64)>,
     /// The indentation of the previous property, if it was only `name:`.
     bare_name_indent: Option<usize>,
 }
@@ -34,18 +34,21 @@ impl<R: BufRead> Flat<R> {
             syntax,
             line: 0,
             ahead: VecDeque::new(),
-            warnings: BTreeMap::new(),
             bare_name_indent: None,
         }
     }
 
     /// Returns the line number, name and value of the next entry.
-    pub(super) fn next(&mut self) -> Result<Option<(u64, String, String)>, InputError> {
+    fn read_entry(&mut self) -> Result<Option<(u64, String, String)>, InputError> {
         while let Some(line) = self.read_line()? {
             let number = self.line;
             // Concatenated files can have a byte-order mark on any line.
             let line = line.trim_start_matches(metcd_client::text::BOM);
-            let text = line.trim_start();
+            let text = match self.syntax {
+                Syntax::Env => line.trim_start(),
+                // Java keeps each other space of Unicode.
+                Syntax::Properties => line.trim_ascii_start(),
+            };
             let indent = line.len() - text.len();
             let is_comment = text.starts_with('#') || (self.syntax == Syntax::Properties && text.starts_with('!'));
             if text.is_empty() || is_comment {
@@ -69,16 +72,6 @@ impl<R: BufRead> Flat<R> {
             }
         }
         Ok(None)
-    }
-
-    /// Returns the warnings about the lines that were read.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        let warnings = self.warnings.iter();
-        warnings.map(|(text, (first, count))| format!("{text} (affected lines: {count}, first in line {first})"))
-    }
-
-    pub(super) fn warn(&mut self, text: &'static str) {
-        self.warnings.entry(text).or_insert((self.line, 0)).1 += 1;
     }
 
     /// Returns the number of the last line that was read.
@@ -114,7 +107,7 @@ impl<R: BufRead> Flat<R> {
     fn properties(&mut self, text: &str, indent: usize) -> Result<(String, String), InputError> {
         // Without a nested line, `name:` is an empty property.
         if text.starts_with("- ") || self.bare_name_indent.is_some_and(|outer| indent > outer) {
-            self.warn(YAML);
+            return Err(self.wrong(YAML));
         }
         let is_bare_name = text.trim_end().ends_with(':') && !text.trim_end().contains(['=', ' ']);
         self.bare_name_indent = is_bare_name.then_some(indent);
@@ -122,7 +115,7 @@ impl<R: BufRead> Flat<R> {
         while logical.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1 {
             logical.pop();
             let Some(next) = self.read_line()? else { break };
-            logical.push_str(next.trim_start());
+            logical.push_str(next.trim_ascii_start());
         }
         let mut is_escaped = false;
         let name_end = logical.find(|c: char| {
@@ -131,10 +124,19 @@ impl<R: BufRead> Flat<R> {
             ends
         });
         let (name, rest) = logical.split_at(name_end.unwrap_or(logical.len()));
-        let rest = rest.trim_start();
-        let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start();
+        let rest = rest.trim_ascii_start();
+        let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_ascii_start();
         let unescaped = |text| unescape(text).ok_or_else(|| self.wrong("\\u requires four hexadecimal digits that encode a character"));
         Ok((unescaped(name)?, unescaped(value)?))
+    }
+}
+
+impl<R: BufRead> Iterator for Flat<R> {
+    type Item = Result<(u64, Entry), InputError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let entry = self.read_entry().transpose()?;
+        Some(entry.map(|(line, name, value)| (line, Entry::new(name, value))))
     }
 }
 
@@ -171,7 +173,7 @@ mod tests {
 
     fn read(text: &str, syntax: Syntax) -> Result<Vec<(u64, String, String)>, InputError> {
         let mut flat = Flat::new(text.as_bytes(), syntax);
-        std::iter::from_fn(|| flat.next().transpose()).collect()
+        std::iter::from_fn(|| flat.read_entry().transpose()).collect()
     }
 
     fn pairs(text: &str, syntax: Syntax) -> Vec<(String, String)> {

@@ -1,15 +1,16 @@
-//! The input of an import. A regular file can be read again, and so can settings, which are kept in memory.
+//! The input of an import. A regular file can be read again.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Read, Seek as _, SeekFrom};
 use std::os::fd::AsFd as _;
 use std::path::Path;
+use std::time::SystemTime;
 
 use crate::cli::CliError;
 use crate::cli::io::foreign::HEAD_BYTES;
 
 /// Bounds the memory for the text and for the search of repeated keys, and ends an endless pipe.
-const MAX_SETTINGS_BYTES: usize = 64 << 20;
+pub(super) const MAX_SETTINGS_BYTES: usize = 64 << 20;
 
 pub(super) struct Input {
     pub(super) name: String,
@@ -23,7 +24,8 @@ pub(super) struct Input {
     ahead: Vec<u8>,
     /// Nothing follows `ahead`. A terminal would wait for further input.
     has_ended: bool,
-    has_settings: bool,
+    /// The size and the time of the last write.
+    at_open: (u64, Option<SystemTime>),
 }
 
 impl Input {
@@ -46,7 +48,7 @@ impl Input {
             size: start.map_or(0, |start| found.len().saturating_sub(start)),
             ahead: Vec::new(),
             has_ended: false,
-            has_settings: false,
+            at_open: (found.len(), found.modified().ok()),
         };
         input.read_ahead(HEAD_BYTES)?;
         Ok(input)
@@ -69,7 +71,7 @@ impl Input {
     }
 
     /// Reads the input to its end, because its last line can override its first.
-    pub(super) fn read_settings(&mut self, outcome: &str) -> Result<(), CliError> {
+    pub(super) fn read_to_end(&mut self, outcome: &str) -> Result<(), CliError> {
         self.read_ahead(MAX_SETTINGS_BYTES + 1)?;
         if !self.has_ended {
             return Err(CliError::Failed(format!(
@@ -78,13 +80,19 @@ impl Input {
                 MAX_SETTINGS_BYTES >> 20
             )));
         }
-        self.size = self.ahead.len() as u64;
-        self.has_settings = true;
+        // The open file stays whole if its name is replaced or deleted, which changes only its ctime.
+        let has_changed = |found: Metadata| (found.len(), found.modified().ok()) != self.at_open;
+        if self.is_repeatable() && self.file.metadata().is_ok_and(has_changed) {
+            return Err(CliError::Failed(format!(
+                "{} was updated while it was read: repeat the command; {outcome}",
+                self.name
+            )));
+        }
         Ok(())
     }
 
     pub(super) fn is_repeatable(&self) -> bool {
-        self.start.is_some() || self.has_settings
+        self.start.is_some()
     }
 
     /// Returns a reader for one pass.

@@ -2,6 +2,7 @@
 
 use std::io::BufRead;
 
+use metcd_server::api::http::listed_prefix;
 use serde_json::Value;
 
 use super::detect::as_one_value;
@@ -25,6 +26,8 @@ pub(super) struct Pages {
     pub(super) count: u64,
     revision: Option<u64>,
     keys: Bounds,
+    /// The start of each key of the list, if its first page has a cursor. Empty if the range is no prefix.
+    prefix: Option<Vec<u8>>,
 }
 
 /// The first and the last key.
@@ -33,19 +36,20 @@ type Bounds = Option<(Vec<u8>, Vec<u8>)>;
 impl Pages {
     /// Returns the number of new keys if `page` is the next page. A page that starts at the last key repeats that key.
     ///
-    /// The pages of a cursor of metcd repeat the revision and the total. Other pages count the remaining keys, and those of etcd have the
-    /// current revision in their header. In metcd, only the repeated key distinguishes such a page from the list of another prefix.
+    /// The pages of a cursor of metcd repeat the revision and the total. Other pages count the remaining keys, and can have a later
+    /// revision. In metcd, the repeated key or the prefix distinguishes such a page from another list with as many keys.
     fn new_keys_in(&self, page: &Pages) -> Option<u64> {
         let ((a, b), (c, d)) = self.keys.as_ref().zip(page.keys.as_ref())?;
         let is_in_order = (a <= b && b <= c && c <= d) || (a >= b && b >= c && c >= d);
         let (repeated, remaining) = (u64::from(b == c), self.count.saturating_sub(self.read));
         let is_remainder = page.count.checked_sub(repeated) == Some(remaining);
+        let is_within = b == c || self.prefix.as_ref().is_some_and(|prefix| d.starts_with(prefix));
         let has_count = match self.revision {
-            Some(_) => page.count == self.count || (is_remainder && b == c),
-            None => is_remainder,
+            Some(_) => (page.count == self.count && page.revision == self.revision) || (is_remainder && is_within),
+            None => is_remainder && page.revision.is_none(),
         };
         let new = page.read - repeated;
-        (page.revision == self.revision && has_count && new <= remaining && is_in_order).then_some(new)
+        (has_count && new <= remaining && is_in_order).then_some(new)
     }
 }
 
@@ -225,7 +229,7 @@ impl<R: BufRead> Lists<R> {
 
     /// Checks the metadata of a list response for missing keys.
     fn end_of_list(&mut self, fields: &Fields, read: u64, keys: Bounds) -> Result<Item, String> {
-        let (mut count, mut revision) = (0, None);
+        let (mut count, mut revision, mut prefix) = (0, None, None);
         let mut has_more = false;
         for (name, value) in fields {
             match name.as_str() {
@@ -235,6 +239,7 @@ impl<R: BufRead> Lists<R> {
                 "folders" if value.as_array().is_some_and(|folders| !folders.is_empty()) => {
                     return Err("the list omits the keys in `folders`: request it without a delimiter".to_owned());
                 }
+                "next" if self.incomplete.is_none() => prefix = value.as_str().map(|next| listed_prefix(next).unwrap_or_default()),
                 "header" | "next" | "folders" => {}
                 _ => return Err(format!("unknown field `{name}` next to `kvs`")),
             }
@@ -244,12 +249,14 @@ impl<R: BufRead> Lists<R> {
             count,
             revision,
             keys,
+            prefix,
         };
         let list = match self.incomplete.as_ref().map(|list| (list, list.new_keys_in(&page))) {
             None => page,
             Some((list, Some(new))) if !self.is_interrupted => Pages {
                 read: list.read + new,
                 keys: list.keys.clone().zip(page.keys).map(|((first, _), (_, last))| (first, last)),
+                prefix: list.prefix.clone(),
                 ..*list
             },
             Some(_) => {
@@ -287,7 +294,7 @@ impl<R: BufRead> JsonMap<R> {
     }
 
     /// The next name with its value, and its line.
-    pub(super) fn next(&mut self) -> Result<Option<(u64, Item)>, InputError> {
+    pub(super) fn next(&mut self) -> Result<Option<(u64, Entry)>, InputError> {
         loop {
             let Some(is_first) = self.within else {
                 match self.json.peek()? {
@@ -324,7 +331,7 @@ impl<R: BufRead> JsonMap<R> {
                     return Err(InputError::new(line, why));
                 }
             };
-            return Ok(Some((line, Item::Entry(Entry::new(name, value)))));
+            return Ok(Some((line, Entry::new(name, value))));
         }
     }
 }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! *Invariants*
-//! - Settings are read to their end, and a first pass finds their repeated keys. JSON lists are streamed, with one transaction in memory.
+//! - Settings are read once, to their end. JSON lists are streamed, with one transaction in memory.
 //! - Settings and regular files are checked in a pass that finds their errors, and writes nothing.
 //! - An import that fails after a write prints the command that undoes it.
 //! - No data is dropped silently. Unknown fields and truncated exports are errors, and unsupported attributes cause a warning.
@@ -14,6 +14,7 @@ mod check;
 mod detect;
 mod entry;
 mod env;
+mod files;
 mod flat;
 mod input;
 mod json;
@@ -22,7 +23,6 @@ mod lists;
 mod live;
 mod permissions;
 mod preview;
-mod repeats;
 mod settings;
 mod table;
 mod undo;
@@ -40,14 +40,14 @@ use serde_json::{Map, Value, json};
 
 use self::check::Check;
 use self::entry::{Dialect, Entry};
-use self::flat::{Flat, Syntax};
+pub(super) use self::files::{FileArgs, Unread};
 use self::input::Input;
 use self::json::InputError;
 use self::leased::LiveLeases;
-use self::lists::{Item, JsonMap, Lists, Pages};
+use self::lists::{Item, Lists, Pages};
 use self::live::LiveArgs;
 use self::preview::{Counts, Preview};
-use self::repeats::{Overridden, Repeats};
+use self::settings::Settings;
 use self::table::TableArgs;
 use self::undo::Undo;
 use super::CliError;
@@ -101,7 +101,7 @@ An import is not atomic, and can write a key twice after a lost response. It ski
 A dry run needs read permission, and checks the space.
 
 In an env file, $ is not expanded, and # starts a comment only after whitespace. Double quotes resolve \\n, \\r and \\t, and single \
-quotes resolve nothing. An ambiguous line, such as one with ${HOST}, causes a warning. Other shell code is an error.")]
+quotes resolve nothing. An ambiguous line, such as one with ${HOST}, is an error, and so is other shell code. Write '${HOST}' for text.")]
 pub(crate) struct ImportArgs {
     #[command(flatten)]
     input: InputArgs,
@@ -174,26 +174,9 @@ impl InputArgs {
         Ok(format)
     }
 
-    /// Starts a pass over the input.
-    fn parse<R: Read>(
-        &self,
-        format: FileFormat,
-        bytes: R,
-        warnings: &mut Vec<String>,
-        outcome: &str,
-    ) -> Result<Source<impl io::BufRead + use<R>>, CliError> {
-        let text = BufReader::new(self.text(BufReader::with_capacity(READ_BYTES, bytes)));
-        Source::new(format, &self.table, text, warnings).map_err(|error| before_any_write(error, outcome))
-    }
-
-    /// Finds the repeated keys of settings.
-    fn find_repeats(&self, format: FileFormat, input: &Input) -> Result<Repeats, CliError> {
-        let mut source = self.parse(format, input.reader()?, &mut Vec::new(), NOTHING_IMPORTED)?;
-        // The next pass reports an error.
-        Ok(Repeats::find(std::iter::from_fn(|| match source.next() {
-            Ok(Some((line, Item::Entry(entry)))) => Some((line, entry.key)),
-            Ok(_) | Err(_) => None,
-        })))
+    /// Decodes the input for one pass.
+    fn lines<R: Read>(&self, bytes: R) -> impl io::BufRead + use<R> {
+        BufReader::new(self.text(BufReader::with_capacity(READ_BYTES, bytes)))
     }
 }
 
@@ -216,7 +199,7 @@ enum FileFormat {
     Properties,
     /// A JSON object that maps keys to values.
     JsonMap,
-    /// A table with keys and values in its first two columns, or with the headings key, value and optionally ttl.
+    /// A table with the headings key, value and optionally ttl. With --header-line, also its first two columns.
     Csv,
 }
 
@@ -225,43 +208,17 @@ impl FileFormat {
     fn has_settings(self) -> bool {
         matches!(self, Self::Env | Self::Properties | Self::JsonMap | Self::Csv)
     }
-}
 
-/// The parser for the input format.
-enum Source<R> {
-    Lists(Lists<R>),
-    Map(JsonMap<R>),
-    Flat(Flat<R>),
-    Table(std::vec::IntoIter<(u64, Entry)>),
-}
-
-impl<R: io::BufRead> Source<R> {
-    fn new(format: FileFormat, options: &TableArgs, input: R, warnings: &mut Vec<String>) -> Result<Source<R>, InputError> {
-        Ok(match format {
-            FileFormat::Json => Self::Lists(Lists::new(input, None)),
-            FileFormat::Etcd => Self::Lists(Lists::new(input, Some(Dialect::Etcd))),
-            FileFormat::Metcd => Self::Lists(Lists::new(input, Some(Dialect::Metcd))),
-            FileFormat::JsonMap => Self::Map(JsonMap::new(input)),
-            FileFormat::Env => Self::Flat(Flat::new(input, Syntax::Env)),
-            FileFormat::Properties => Self::Flat(Flat::new(input, Syntax::Properties)),
-            FileFormat::Csv => Self::Table(table::read(input, options, warnings)?.into_iter()),
-        })
+    /// Whether the input has names instead of keys, so that `--prefix` precedes each of them.
+    fn has_names(self) -> bool {
+        matches!(self, Self::Env | Self::Properties)
     }
 
-    fn next(&mut self) -> Result<Option<(u64, Item)>, InputError> {
+    fn dialect(self) -> Option<Dialect> {
         match self {
-            Self::Lists(lists) => lists.next(),
-            Self::Map(map) => map.next(),
-            Self::Table(entries) => Ok(entries.next().map(|(line, entry)| (line, Item::Entry(entry)))),
-            Self::Flat(flat) => Ok(flat.next()?.map(|(line, name, value)| (line, Item::Entry(Entry::new(name, value))))),
-        }
-    }
-
-    /// Returns the parser of JSON lists, the only format that shows whether it is complete.
-    fn lists(&self) -> Option<&Lists<R>> {
-        match self {
-            Self::Lists(lists) => Some(lists),
-            Self::Map(_) | Self::Flat(_) | Self::Table(_) => None,
+            Self::Etcd => Some(Dialect::Etcd),
+            Self::Metcd => Some(Dialect::Metcd),
+            Self::Json | Self::Env | Self::Properties | Self::JsonMap | Self::Csv => None,
         }
     }
 }
@@ -282,29 +239,35 @@ pub(crate) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     }
     let mut input = Input::open(&args.input.file)?;
     let format = args.input.format_of(&input, NOTHING_IMPORTED)?;
-    let mut repeats = None;
+    let mut settings = None;
     if format.has_settings() {
-        input.read_settings(NOTHING_IMPORTED)?;
-        repeats = Some(args.input.find_repeats(format, &input)?);
+        let prefix = args.live.prefix.as_ref().map(bytes).unwrap_or_default();
+        settings = Some(args.input.settings(format, &mut input, prefix, NOTHING_IMPORTED)?);
     }
-    let repeats = repeats.as_ref();
+    let settings = settings.as_ref();
+    if format.has_names() && settings.is_some_and(Vec::is_empty) {
+        warn(&format!(
+            "warning: {} contains no keys: check the program that wrote it",
+            input.name
+        ));
+    }
     if args.dry_run {
         let preview = Preview::new(session, args.skip_unchanged, format.has_settings()).await;
-        let mut import = Import::new(session, args, format, repeats, Sink::Preview(preview));
-        import.pass(&input, true).await?;
+        let mut import = Import::new(session, args, format, settings, Sink::Preview(preview));
+        import.pass(&input).await?;
         return import.finish();
     }
-    if input.is_repeatable() {
-        let mut first = Import::new(session, args, format, repeats, Sink::Check(Check::new(session)));
-        first.pass(&input, true).await?;
+    if settings.is_some() || input.is_repeatable() {
+        let mut first = Import::new(session, args, format, settings, Sink::Check(Check::new(session)));
+        first.pass(&input).await?;
         if matches!(&first.sink, Sink::Check(check) if check.needs_another_pass()) {
-            Import::new(session, args, format, repeats, first.sink).pass(&input, false).await?;
+            Import::new(session, args, format, settings, first.sink).pass(&input).await?;
         }
     }
     // A repeated put has the same effect, and a full idempotency table would stop the writes of other clients.
     let writer = BatchWriter::new(session.client.clone().without_idempotency_keys());
-    let mut import = Import::new(session, args, format, repeats, Sink::Cluster { writer, undo: None });
-    let result = import.pass(&input, !input.is_repeatable()).await;
+    let mut import = Import::new(session, args, format, settings, Sink::Cluster { writer, undo: None });
+    let result = import.pass(&input).await;
     if result.is_err()
         && let Sink::Cluster { undo: Some(undo), .. } = &import.sink
     {
@@ -443,12 +406,10 @@ struct Import<'a> {
     session: &'a Session,
     args: &'a ImportArgs,
     format: FileFormat,
-    repeats: Option<&'a Repeats>,
-    overridden: Overridden,
+    /// `None` for JSON lists, which each pass reads again.
+    settings: Option<&'a Settings>,
     sink: Sink,
     prefix: Vec<u8>,
-    /// The input has names instead of keys, so `prefix` precedes each of them.
-    adds_prefix: bool,
     /// Number of keys that were skipped, because they do not start with `prefix`.
     outside: u64,
     /// The origin of a write is its line number.
@@ -471,16 +432,14 @@ struct Import<'a> {
 }
 
 impl<'a> Import<'a> {
-    fn new(session: &'a Session, args: &'a ImportArgs, format: FileFormat, repeats: Option<&'a Repeats>, sink: Sink) -> Import<'a> {
+    fn new(session: &'a Session, args: &'a ImportArgs, format: FileFormat, settings: Option<&'a Settings>, sink: Sink) -> Import<'a> {
         Import {
             session,
             args,
             format,
-            repeats,
-            overridden: Overridden::default(),
+            settings,
             sink,
             prefix: args.live.prefix.as_ref().map(bytes).unwrap_or_default().to_vec(),
-            adds_prefix: matches!(format, FileFormat::Env | FileFormat::Properties),
             outside: 0,
             batch: Batch::default(),
             oversized: 0,
@@ -496,34 +455,32 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// Reads the whole input. Only the first pass prints the warnings of the parser.
-    async fn pass(&mut self, input: &Input, is_first: bool) -> Result<(), CliError> {
-        let name = &input.name;
+    /// Reads the whole input.
+    async fn pass(&mut self, input: &Input) -> Result<(), CliError> {
         let label = if matches!(self.sink, Sink::Check(_)) { "check" } else { "import" };
-        let bar = progress(label, Unit::Bytes, input.size);
+        let bar = match self.settings {
+            Some(settings) => progress(label, Unit::Keys, settings.len() as u64),
+            None => progress(label, Unit::Bytes, input.size),
+        };
         if self.args.dry_run {
             // The bar would overwrite the lines.
             bar.set_draw_target(indicatif::ProgressDrawTarget::hidden());
         }
-        let mut warnings = Vec::new();
-        let mut source = self
-            .args
-            .input
-            .parse(self.format, bar.wrap_read(input.reader()?), &mut warnings, NOTHING_IMPORTED)?;
-        let result = self.read(&mut source).await;
-        bar.finish_and_clear();
-        if let Source::Flat(flat) = &source {
-            warnings.extend(flat.warnings());
-            if result.is_ok() && self.read == 0 {
-                warnings.push(format!("{name} contains no keys: check the program that wrote it"));
+        let mut lists = None;
+        let result = match self.settings {
+            Some(settings) => {
+                let items = settings.iter().map(|(line, entry)| Ok((*line, Item::Entry(entry.clone()))));
+                self.read(&mut bar.wrap_iter(items)).await
             }
-        }
-        warnings.extend(self.overridden.warnings());
-        if is_first {
-            warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
-        }
+            None => {
+                let text = self.args.input.lines(bar.wrap_read(input.reader()?));
+                let lists = lists.insert(Lists::new(text, self.format.dialect()));
+                self.read(&mut std::iter::from_fn(|| lists.next().transpose())).await
+            }
+        };
+        bar.finish_and_clear();
         match (result, &self.sink) {
-            (Ok(()), _) => self.conclude(name, source.lists()).await,
+            (Ok(()), _) => self.conclude(&input.name, lists.as_ref()).await,
             (Err(CliError::ReaderGone), _) => Err(CliError::ReaderGone),
             (Err(error), Sink::Check(_)) => Err(error.reworded(format!("{error}; {NOTHING_IMPORTED}"))),
             (Err(error), _) => Err(error.reworded(format!("{error}; {} before", self.so_far()))),
@@ -633,9 +590,10 @@ impl<'a> Import<'a> {
         )
     }
 
-    async fn read<R: io::BufRead>(&mut self, source: &mut Source<R>) -> Result<(), CliError> {
+    async fn read(&mut self, items: &mut impl Iterator<Item = Result<(u64, Item), InputError>>) -> Result<(), CliError> {
         let wrong = |InputError { line, why }| CliError::Failed(format!("line {line}: {why}"));
-        while let Some((line, item)) = source.next().map_err(wrong)? {
+        for item in items {
+            let (line, item) = item.map_err(wrong)?;
             self.take(line, item).await?;
         }
         let last = std::mem::take(&mut self.batch);
@@ -666,18 +624,10 @@ impl<'a> Import<'a> {
         }
     }
 
-    async fn add(&mut self, number: u64, mut entry: Entry) -> Result<(), CliError> {
+    async fn add(&mut self, number: u64, entry: Entry) -> Result<(), CliError> {
         self.read += 1;
-        let overriding_line = self.repeats.and_then(|repeats| repeats.overriding_line(self.read, &entry.key));
-        if self.adds_prefix {
-            entry.key = [&self.prefix[..], &entry.key[..]].concat();
-        }
         if !entry.key.starts_with(&self.prefix) {
             self.outside += 1;
-            return Ok(());
-        }
-        if let Some(overriding_line) = overriding_line {
-            self.overridden.add(&entry.key, number, overriding_line);
             return Ok(());
         }
         let has_value = entry.value.is_some();

@@ -1,7 +1,7 @@
 //! Reads keys and values from CSV as spreadsheet programs save it.
 //!
 //! Delimiter and columns depend on all rows, so the file is read and validated before the first key is written. Cells are imported
-//! verbatim. Every skipped non-empty cell, except in the header, causes a warning.
+//! verbatim. A row with two plausible meanings is an error, and a skipped column causes a warning.
 
 use std::io::{self, Read};
 
@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::entry::{self, Entry};
 use super::json::InputError;
+use crate::cli::io::output::warn;
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
 /// Headings of the key column, in order of preference.
@@ -23,7 +24,7 @@ pub(super) struct TableArgs {
     /// Column delimiter: one character, or `tab` [default: detect comma, semicolon, tab or |].
     #[arg(long, value_name = "CHAR", value_parser = delimiter, help_heading = HELP_HEADING)]
     delimiter: Option<u8>,
-    /// Line number of the header row, or 0 for none. Lines above it are skipped [default: detect the headings `key` and `value`].
+    /// Line number of the header row, or 0 for none. Lines above it are skipped [default: the first row, with the headings `key` and `value`].
     #[arg(long, value_name = "N", help_heading = HELP_HEADING)]
     header_line: Option<u64>,
 }
@@ -46,6 +47,8 @@ fn delimiter(text: &str) -> Result<u8, String> {
 struct Row {
     line: u64,
     cells: csv::StringRecord,
+    /// The indexes of the cells that have whitespace around their text, and no quotes.
+    padded: Vec<usize>,
 }
 
 impl Row {
@@ -71,8 +74,8 @@ impl Row {
     }
 }
 
-/// Returns the entries with their line numbers, and appends to `warnings`.
-pub(super) fn read(input: impl Read, args: &TableArgs, warnings: &mut Vec<String>) -> Result<Vec<(u64, Entry)>, InputError> {
+/// Returns the entries with their line numbers.
+pub(super) fn read(input: impl Read, args: &TableArgs) -> Result<Vec<(u64, Entry)>, InputError> {
     let text = io::read_to_string(input).map_err(|error| InputError::of_read(1, &error))?;
     // Excel accepts a first line such as `sep=;`. Its line ending is kept for the line numbers.
     let (declared, text) = match text.as_bytes() {
@@ -87,17 +90,16 @@ pub(super) fn read(input: impl Read, args: &TableArgs, warnings: &mut Vec<String
         return Err(InputError::new(1, "the input is empty"));
     }
     let (above, data) = rows.split_at(first_data_row(&rows, args.header_line)?);
-    if let [_, .., header] = above {
-        warnings.push(format!("the rows above the header in line {} are skipped", header.line));
-    }
+    let entries = entries(above.last(), data)?;
     // Unknown headings and titles cannot be distinguished from data.
     if let ([], [first, ..], None) = (above, data, args.header_line) {
-        warnings.push(format!(
-            "no header `key,value` found, so line {} is imported as data. Use --header-line N to skip a header, or 0 to confirm",
-            first.line
-        ));
+        let line = first.line;
+        let why = format!(
+            "this row can be a header or data: add the header `key,value`, or use --header-line 0 for data, or --header-line {line} to skip it"
+        );
+        return Err(InputError::new(line, why));
     }
-    entries(above.last(), data, warnings)
+    Ok(entries)
 }
 
 fn line_breaks(text: &str) -> u64 {
@@ -129,13 +131,9 @@ fn split(text: &str, delimiter: u8) -> Result<Vec<Row>, InputError> {
         let start = text.len() - source.len();
         line += line_breaks(text.get(counted..start).unwrap_or_default());
         counted = start;
-        if !has_valid_quotes(source, &cells) {
-            return Err(InputError::new(
-                line,
-                "a quoted cell must end with a quote, and each quote inside it must be doubled",
-            ));
-        }
-        let row = Row { line, cells };
+        let why = "a quoted cell must end with a quote, and each quote inside it must be doubled";
+        let padded = padded_cells(source, &cells).ok_or_else(|| InputError::new(line, why))?;
+        let row = Row { line, cells, padded };
         if row.filled().next().is_some() {
             rows.push(row);
         }
@@ -143,16 +141,21 @@ fn split(text: &str, delimiter: u8) -> Result<Vec<Row>, InputError> {
     Ok(rows)
 }
 
-/// Compares the cells with their source text. The parser accepts any input, and would merge the rows after an unclosed quote into one cell.
-fn has_valid_quotes(source: &str, cells: &csv::StringRecord) -> bool {
-    let rest = cells.iter().try_fold(source, |rest, cell| {
-        let rest = match rest.strip_prefix('"') {
+/// Returns [`Row::padded`], or `None` if the cells differ from their source text. The parser accepts any input, and would merge the rows
+/// after an unclosed quote into one cell.
+fn padded_cells(mut source: &str, cells: &csv::StringRecord) -> Option<Vec<usize>> {
+    let mut padded = Vec::new();
+    for (column, cell) in cells.iter().enumerate() {
+        let rest = match source.strip_prefix('"') {
             Some(quoted) => quoted.strip_prefix(&cell.replace('"', "\"\""))?.strip_prefix('"')?,
-            None => rest.strip_prefix(cell)?,
+            None => {
+                padded.extend((cell != cell.trim()).then_some(column));
+                source.strip_prefix(cell)?
+            }
         };
-        Some(rest.get(1..).unwrap_or_default())
-    });
-    rest.is_some()
+        source = rest.get(1..).unwrap_or_default();
+    }
+    Some(padded)
 }
 
 /// Returns the index of the row after the header, or 0 without a header.
@@ -166,24 +169,19 @@ fn first_data_row(rows: &[Row], header_line: Option<u64>) -> Result<usize, Input
                 .ok_or_else(|| InputError::new(line, "--header-line does not refer to a row"))
         }
         None => {
-            let titles = rows.iter().take_while(|row| row.filled().count() < 2).count();
-            if let Some(Row { line, .. }) = rows.iter().skip(titles + 1).find(|row| row.is_header()) {
+            if let Some(Row { line, .. }) = rows.iter().skip(1).find(|row| row.is_header()) {
                 let why = format!(
                     "this row looks like a header, but follows other rows: remove it, use --header-line {line} to skip the rows above it, \
                      or use --header-line 0 to import all rows"
                 );
                 return Err(InputError::new(*line, why));
             }
-            Ok(if rows.get(titles).is_some_and(Row::is_header) {
-                titles + 1
-            } else {
-                0
-            })
+            Ok(usize::from(rows.first().is_some_and(Row::is_header)))
         }
     }
 }
 
-fn entries(header: Option<&Row>, rows: &[Row], warnings: &mut Vec<String>) -> Result<Vec<(u64, Entry)>, InputError> {
+fn entries(header: Option<&Row>, rows: &[Row]) -> Result<Vec<(u64, Entry)>, InputError> {
     let first_used = || rows.iter().filter_map(|row| row.filled().next()).min().unwrap_or(0);
     let named = header.and_then(|header| header.key_column().zip(header.column("value")));
     let (key_column, value_column) = named.unwrap_or_else(|| (first_used(), first_used() + 1));
@@ -194,7 +192,7 @@ fn entries(header: Option<&Row>, rows: &[Row], warnings: &mut Vec<String>) -> Re
         .or_else(|| rows.iter().min_by_key(|row| row.cells.len()))
         .map_or(0, |row| row.cells.len());
 
-    let (mut entries, mut with_extra, mut with_spaces) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut entries, mut with_extra) = (Vec::new(), Vec::new());
     for row in rows {
         let invalid = |why: &str| InputError::new(row.line, why);
         let (Some(key), Some(value)) = (row.cells.get(key_column), row.cells.get(value_column)) else {
@@ -211,8 +209,19 @@ fn entries(header: Option<&Row>, rows: &[Row], warnings: &mut Vec<String>) -> Re
                 "this row has more cells than other rows: put a value that contains the delimiter in double quotes",
             ));
         }
-        with_extra.extend(row.filled().any(is_unused).then_some(row.line));
-        with_spaces.extend((key != key.trim() || value != value.trim()).then_some(row.line));
+        if row.padded.contains(&key_column) || row.padded.contains(&value_column) {
+            return Err(invalid(
+                "whitespace surrounds the key or the value: remove it, or put the cell in double quotes, as in a,\" text\"",
+            ));
+        }
+        if row.filled().any(is_unused) {
+            if named.is_none() {
+                return Err(invalid(
+                    "a further cell can belong to the value: put the value in double quotes, or give the columns the headings `key` and `value`",
+                ));
+            }
+            with_extra.push(row.line);
+        }
         let ttl = ttl_column
             .and_then(|column| row.cells.get(column))
             .map(str::trim)
@@ -224,20 +233,13 @@ fn entries(header: Option<&Row>, rows: &[Row], warnings: &mut Vec<String>) -> Re
         entries.push((row.line, entry));
     }
 
-    let extra = format!(
-        "keys are read from column {} and values from column {}, other cells are ignored",
-        key_column + 1,
-        value_column + 1
-    );
-    for (lines, message) in [
-        (with_extra, extra.as_str()),
-        (with_spaces, "whitespace around a key or value is kept"),
-    ] {
-        warnings.extend(
-            lines
-                .first()
-                .map(|first| format!("{message} (affected rows: {}, first in line {first})", lines.len())),
-        );
+    if let Some(first) = with_extra.first() {
+        warn(&format!(
+            "warning: keys are read from column {} and values from column {}, other cells are ignored (affected rows: {}, first in line {first})",
+            key_column + 1,
+            value_column + 1,
+            with_extra.len()
+        ));
     }
     Ok(entries)
 }

@@ -55,13 +55,17 @@ const SNAPSHOT: Foreign = Foreign {
     way: "restore it as a new cluster with `metcd snapshot restore FILE --data-dir DIR`. To create input for `metcd import`, use \
      `metcd export`",
 };
+pub(crate) const LFS: Foreign = Foreign {
+    what: "a pointer of Git LFS",
+    way: "fetch its content with `git lfs pull`",
+};
 
 /// Offset and little-endian value of the magic number of bolt.
 const BOLT_MAGIC: (usize, [u8; 4]) = (16, [0xed, 0xda, 0x0c, 0xed]);
 
 /// Detects a binary format from the first bytes of a file.
 pub(crate) fn recognise(head: &[u8]) -> Option<Foreign> {
-    let beginnings: [(&[u8], Foreign); 9] = [
+    let beginnings: [(&[u8], Foreign); 10] = [
         (b"REDIS00", REDIS),
         (b"*2\r\n$6\r\nSELECT", REDIS),
         (b"\x1f\x8b", GZIP),
@@ -70,6 +74,7 @@ pub(crate) fn recognise(head: &[u8]) -> Option<Foreign> {
         (b"BZh", BZIP2),
         (b"PK\x03\x04", ZIP),
         (b"meta.json\0", CONSUL),
+        (b"version https://git-lfs.github.com/spec/", LFS),
         (metcd_storage::snapshot::MAGIC, SNAPSHOT),
     ];
     let (at, magic) = BOLT_MAGIC;

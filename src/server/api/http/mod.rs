@@ -45,3 +45,5 @@ pub(crate) mod txn;
 pub(crate) mod ui;
 pub(crate) mod usage;
 pub(crate) mod watch;
+
+pub use page::listed_prefix;

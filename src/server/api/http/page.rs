@@ -8,7 +8,7 @@ use http::{HeaderValue, header};
 use super::error::ApiError;
 use super::json::invalid;
 use super::respond;
-use crate::api::{KeySpan, RangeQuery};
+use crate::api::{KeySpan, RangeQuery, check_key};
 
 /// Format version, in the first byte.
 const LAYOUT: u8 = 1;
@@ -91,6 +91,18 @@ impl Links {
 pub(super) fn token_after(query: &RangeQuery, last_key: &[u8], revision: u64, count: u64) -> String {
     let last_key = last_key.to_vec();
     PageToken { revision, count, last_key }.encode(&query.span, query.descending)
+}
+
+/// Returns the prefix of the list that a token continues, if its range is a prefix.
+pub fn listed_prefix(token: &str) -> Option<Vec<u8>> {
+    let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
+    let last_key = bytes.get(HEAD_BYTES..bytes.len().checked_sub(DIGEST_BYTES)?)?;
+    let continues = |prefix: &&[u8]| {
+        let decode = |descending| PageToken::try_decode(token.as_bytes(), &KeySpan::prefix(prefix), descending);
+        decode(false).or_else(|| decode(true)).is_some()
+    };
+    check_key(last_key).ok()?;
+    (0..=last_key.len()).map(|end| &last_key[..end]).find(continues).map(<[u8]>::to_vec)
 }
 
 fn digest(body: &[u8], span: &KeySpan, descending: bool) -> [u8; DIGEST_BYTES] {

@@ -32,6 +32,10 @@ pub struct Status {
     pub revision: u64,
     /// The history before this revision is deleted.
     pub compacted_revision: u64,
+    /// The time for which this member, as the leader, keeps history of any size: `history.retain`, or one hour without that setting.
+    /// `history.retain_revisions` and a manual compaction can end the history earlier. Releases before 0.10.0 do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_history_seconds: Option<u64>,
     /// Engine and size of the store.
     pub store: StoreStatus,
     /// Whether the member serves requests.

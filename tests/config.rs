@@ -92,10 +92,7 @@ fn defaults_configure_a_single_member() {
         (config.raft.snapshot_entries, config.raft.keep_entries),
         (1_000_000_000, 1_000_000_000)
     );
-    assert_eq!(
-        (config.history.retain, config.history.retain_revisions),
-        (Duration::from_secs(3600), 1_000_000)
-    );
+    assert_eq!((config.history.retain, config.history.retain_revisions), (None, 1_000_000));
     assert_eq!(
         (
             config.limits.max_value_bytes,

@@ -44,6 +44,7 @@ mod recovery;
 mod replacing;
 mod restoring;
 mod resuming;
+mod retention;
 mod returning;
 mod secured;
 mod service;

@@ -109,7 +109,17 @@ fn check_usage(node: &Node, versions: &Versions) {
 fn check_meter(node: &Node, meter: &mut QuotaMeter, versions: &Versions) {
     let reader = node.reader();
     let sum = |selects: &dyn Fn(&[u8]) -> bool| bytes(versions.sum(reader.compacted_revision(), selects));
-    let reports = meter.advance(&reader, &|| true).unwrap().unwrap().report();
+    let usage = meter.advance(&reader, &|| true).unwrap().unwrap();
+    let reports = usage.report();
+    // The quotas are so small that they permit no history, and the quota per child covers each key of its prefix.
+    let history = |selects: &dyn Fn(&[u8]) -> bool| versions.sum(reader.compacted_revision(), selects).history_bytes;
+    let has_quota = |key: &[u8]| reports.iter().any(|report| key.starts_with(&report.quota.prefix));
+    assert_eq!(usage.history_budget() == 0, history(&has_quota) > 0);
+    assert_eq!(reader.history_bytes(), history(&|_| true));
+    let budget = reader.history_bytes() / 2;
+    let revision = reader.revision_for_history_budget(budget).unwrap();
+    let left = |revision| versions.sum(revision, |_| true).history_bytes;
+    assert!(left(revision) <= budget && (budget == 0 || left(revision - 1) > budget - budget / 8));
     assert_eq!(reports.len(), reader.quotas().len());
     let has_own = reports.iter().any(|report| report.quota.prefix == b"/r/own/"[..]);
     for report in reports {

@@ -51,7 +51,7 @@ fn defaults_match_etcd() {
         ["127.0.0.1:2379", "127.0.0.1:2380"]
     );
     assert_eq!(config.limits.max_store_bytes, 2 << 30);
-    assert!(config.history.retain > Duration::from_secs(365 * 86_400) && config.history.retain_revisions > 1 << 39);
+    assert!(config.history.retain > Some(Duration::from_secs(365 * 86_400)) && config.history.retain_revisions > 1 << 39);
     assert!(config.auth.store_bcrypt && config.wal.sync);
     let mut raft = Config::default().raft;
     raft.proposal_queue = config.raft.proposal_queue;
@@ -148,7 +148,7 @@ fn configuration_file_replaces_flags_and_variables() {
         let (raft, millis) = (&config.raft, config.raft.tick.as_millis() as usize);
         assert_eq!((raft.heartbeat_ticks * millis, raft.election_ticks * millis), (500, 5_000));
         assert_eq!(
-            (config.etcd.progress_interval.as_secs(), config.history.retain.as_secs()),
+            (config.etcd.progress_interval.as_secs(), config.history.retain.unwrap().as_secs()),
             (7, 7_200)
         );
         let warnings = warnings.join("\n");
@@ -175,7 +175,7 @@ fn variables_set_flags_and_metcd_variables_replace_only_defaults() {
         (config.node.name.as_deref(), config.store.backend.name()),
         (Some("'quoted' "), "sled")
     );
-    assert_eq!((config.history.retain.as_secs(), config.limits.max_store_bytes), (300, 77));
+    assert_eq!((config.history.retain.unwrap().as_secs(), config.limits.max_store_bytes), (300, 77));
     assert_eq!(warnings, ["ETCD_PORT is not a setting of etcd and is ignored"]);
     let conflict = try_load("--name a", &env).unwrap_err();
     assert_eq!(

@@ -62,8 +62,10 @@ impl<F> Replica<F> {
             self.reconcile_members(&view);
             self.refresh_witnesses(&view);
         }
-        if is_slow {
+        if is_slow || self.has_new_history_over_budget() {
             self.compact_history();
+        }
+        if is_slow {
             self.evict_idempotency(&view);
             self.expire_tokens();
         }

@@ -86,8 +86,10 @@ pub struct Options {
     pub store_survives_crashes: bool,
     /// Committed entries can be applied before the local sync, because the store becomes durable only through a checkpoint.
     pub applies_unsynced: bool,
-    /// `history.retain`, in milliseconds.
+    /// The retention of history of any size, in milliseconds.
     pub retain_history_ms: u64,
+    /// The retention of history within its [budget](crate::resources::history). `history.retain` sets both retentions.
+    pub retain_small_history_ms: u64,
     /// `history.retain_revisions`
     pub retain_revisions: u64,
     /// Time between two automatic compactions, and before the first one, unless the history would get too old.
@@ -191,6 +193,8 @@ pub struct Checkpoint {
 pub struct Observed {
     /// Writes are rejected because the disk is nearly full.
     pub is_disk_full: bool,
+    /// The history before this revision exceeds the [budget](crate::resources::history).
+    pub history_over_budget: u64,
     /// The processors are the limit, so larger batches pay off.
     pub is_busy: bool,
     /// Peers that recently initiated a request. A response does not prove that a peer can reach this member.

@@ -29,10 +29,18 @@ pub(super) struct Retention {
     /// The last term in which this member was the leader, and the start of that leadership.
     term: u64,
     leads_since_ms: u64,
+    /// [`Observed::history_over_budget`](super::Observed::history_over_budget) at the last check.
+    over_budget: u64,
 }
 
 impl<F> Replica<F> {
+    /// Returns whether a compaction should not wait for the next check, because a write may wait for its space.
+    pub(super) fn has_new_history_over_budget(&self) -> bool {
+        self.observed.history_over_budget > self.retention.over_budget
+    }
+
     pub(super) fn compact_history(&mut self) {
+        self.retention.over_budget = self.observed.history_over_budget;
         let retain_ms = self.options.retain_history_ms;
         let compacted = self.reader.compacted_revision();
         // The interval of etcd's flags starts again with each restart, and can be as long as the retention.
@@ -43,7 +51,9 @@ impl<F> Replica<F> {
             return;
         }
         let by_count = self.reader.revision().saturating_sub(self.options.retain_revisions);
-        let revision = by_count.max(self.revision_at_age(retain_ms));
+        let by_size = self.retention.over_budget.min(self.revision_at_age(retain_ms));
+        let by_age = self.revision_at_age(self.options.retain_small_history_ms);
+        let revision = by_count.max(by_size).max(by_age);
         if revision > compacted {
             self.retention.compacted_ms = self.now_ms;
             self.propose_duty(Body::Compact(Compact { revision }));
@@ -119,7 +129,10 @@ impl<F> Replica<F> {
         }
         let has_history = self.reader.revision() > self.reader.compacted_revision().max(1);
         if has_history && self.options.retain_history_ms < UNLIMITED_MS {
-            intervals.push(for_retention(self.options.retain_history_ms));
+            // Followers know the age of the history only from the entries, so they stay frequent until all of it is clearly old.
+            let (retain_ms, small_ms) = (self.options.retain_history_ms, self.options.retain_small_history_ms);
+            let is_all_old = self.reader.recorded_revision_at_age(2 * retain_ms) == self.reader.revision();
+            intervals.push(for_retention(if is_all_old { small_ms } else { retain_ms }));
         }
         if self.reader.oldest_idempotency_stamp().is_some() {
             intervals.push(for_retention(self.options.retain_idempotency_ms));

@@ -448,6 +448,7 @@ mod tests {
             store_survives_crashes: false,
             applies_unsynced: true,
             retain_history_ms: 1_000,
+            retain_small_history_ms: 1_000,
             retain_revisions: 1_000,
             compaction_interval_ms: 0,
             retain_idempotency_ms: 1_000,

@@ -35,6 +35,11 @@ pub fn reserve(limit: u64) -> u64 {
     (limit / 8).clamp(64 << 20, 1 << 30).min(limit / 4)
 }
 
+/// Returns the size at which a store can first take the process into its reserve, by [`Usage::used_for_store`].
+fn min_capacity(limit: u64) -> u64 {
+    ((limit - reserve(limit)).saturating_sub(BASE_BYTES) / 3 * 2).max(limit / 16)
+}
+
 /// One measurement, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Usage {
@@ -152,6 +157,8 @@ pub struct MemoryUse {
     for_history: Option<u64>,
     /// The growth of the store after which writes are rejected at the latest.
     pub for_store: Option<u64>,
+    /// The size below which the memory store is never full.
+    pub min_capacity: Option<u64>,
 }
 
 impl MemoryUse {
@@ -228,6 +235,7 @@ impl MemoryRule {
             for_commands: member.can_reject.then(|| of_member.for_commands(growth)),
             for_history: member.has_keys_in_memory.then(|| (of_member.free() / 4).max(MIN_RETAINED_BYTES)),
             for_store: (member.can_reject && member.has_keys_in_memory).then(|| self.headroom.max_growth(usage)),
+            min_capacity: member.has_keys_in_memory.then(|| min_capacity(usage.limit)),
         };
         let valid_ms = usage.limit.saturating_sub(usage.used) / MAX_BYTES_PER_MS;
         (verdict, Duration::from_millis(valid_ms.clamp(20, 1000)))

@@ -5,6 +5,7 @@
 //! |---|---|---|---|---|
 //! | Prefix | Its keys and history (`state::quota`) | Its quota | Writes that would exceed it fail with 507 | `quotas_of_a_prefix_and_of_the_store` |
 //! | Store | Its keys and history | `limits.max_store_bytes`. A warning from 80 % | Writes that can grow the store fail with 507. Deletions continue | `a_filling_store_is_reported_with_its_largest_prefix_and_the_remedy_frees_it` |
+//! | [`history`] | Its size, without `history.retain` | 64 MiB, or less near a quota or a limit of any member | The leader compacts revisions that are older than one hour. A write that lacks space waits for that | `old_history_survives_restarts_and_yields_to_each_limit` |
 //! | [`memory`] | The process and the memory store, against the limit of the control group or the machine | The process has entered its reserve, about the last eighth, and the store has then grown by a quarter of the unused memory | Writes that can grow the store fail with 507, until deletions and a compaction shrink it | `full_memory_store` |
 //! | [`memory`] | The keys that a request deletes, sorts, filters or selects | 1/16 of the free memory, and 2 MiB for a read or 32 deleted keys. Smaller commands share 1/4 | The request waits for earlier ones ([`turns`]) | `large_lists_take_turns_and_fail_only_if_one_exceeds_the_memory` |
 //! | [`memory`] | These keys, of one request | The free memory. In the last eighth of the reserve, that applies even to one deleted key | The request fails with 507 | `full_memory_store` |
@@ -23,6 +24,7 @@
 //! The engines also fit their own work to the disk (`storage/store/rocksdb/space.rs`, `storage/store/sled/shrink.rs`).
 
 pub mod disk;
+pub mod history;
 pub mod memory;
 pub mod responses;
 mod shortage;

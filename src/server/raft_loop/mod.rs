@@ -22,6 +22,7 @@ mod data_age;
 mod error;
 mod event;
 mod garbage;
+mod history_budget;
 mod lifecycle;
 mod load;
 mod log;
@@ -65,6 +66,7 @@ pub(crate) use cluster_check::{CheckReport, CheckState};
 pub(crate) use error::Unavailable;
 pub(crate) use error::{ProposeError, TimeoutCause};
 pub(crate) use event::{Event, Queued, Reply};
+pub(crate) use history_budget::follow_history_budget;
 pub(crate) use lifecycle::Phase;
 pub(crate) use log_metrics::{WalMetrics, WalShare};
 pub(crate) use quotas::count_quotas;
@@ -400,6 +402,7 @@ impl RaftLoop {
             },
             is_busy,
             is_disk_full: self.shared.resources.low_disk.read().is_some(),
+            history_over_budget: self.shared.history_budget.exceeded_until(),
             reached_by: ids.filter(|&id| self.transport.is_reached_by(id, REACHED_WITHIN)).collect(),
             unreached_by: self.shared.unreached.lasting(self.options.election_timeout),
         }

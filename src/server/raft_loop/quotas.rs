@@ -42,6 +42,11 @@ pub(crate) struct PrefixQuotas {
 }
 
 impl PrefixQuotas {
+    /// Returns the last count.
+    pub(super) fn usage(&self) -> QuotaUsage {
+        self.usage.borrow().clone()
+    }
+
     /// Requests a count unless the counters satisfy `is_enough`, and waits until they do.
     pub(crate) async fn wait_for(&self, is_enough: impl Fn(&QuotaUsage) -> bool) -> QuotaUsage {
         let mut published = self.usage.subscribe();
@@ -112,6 +117,10 @@ impl NodeShared {
         };
         // This member may not have applied a compaction or a higher quota that the client has seen.
         if self.read_barrier(deadline).await.is_ok() {
+            // A write that can never fit must not cost the history.
+            if growth.fits_without_history(&quotas.usage()) {
+                self.free_old_history(deadline).await;
+            }
             let Some(growth) = self.reader.growth(body) else { return Ok(()) };
             match quotas.exceeded(&growth, deadline).await {
                 Some(confirmed) => reason = confirmed,

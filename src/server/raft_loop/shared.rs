@@ -24,6 +24,7 @@ use super::auth_gate::AuthGate;
 use super::clock::Clock;
 use super::cluster_check::ClusterCheck;
 use super::data_age::DataAge;
+use super::history_budget::HistoryBudget;
 use super::lifecycle::{Lifecycle, Phase};
 use super::progress::ProgressCounter;
 use super::quotas::PrefixQuotas;
@@ -72,6 +73,7 @@ pub(crate) struct NodeShared {
     readiness: Readiness,
     pub(crate) resources: Verdicts,
     pub(crate) prefix_quotas: PrefixQuotas,
+    pub(super) history_budget: HistoryBudget,
     /// Set before the first apply if the member has a continuous backup.
     pub(crate) backup: OnceLock<Arc<BackupShared>>,
     /// Metrics of the threads.
@@ -147,6 +149,8 @@ pub(crate) struct SharedParts {
     pub serve_from_index: u64,
     /// `limits.max_store_bytes`.
     pub max_store_bytes: u64,
+    /// `history.retain` is not set.
+    pub has_history_budget: bool,
     /// `wal.engine`.
     pub wal_engine: &'static str,
     /// Admission control for peers.
@@ -197,6 +201,7 @@ impl NodeShared {
                 ..Verdicts::default()
             },
             prefix_quotas: PrefixQuotas::default(),
+            history_budget: HistoryBudget::new(parts.has_history_budget),
             backup: OnceLock::new(),
             metrics: NodeMetrics {
                 wal_engine: parts.wal_engine,

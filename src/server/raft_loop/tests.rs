@@ -189,6 +189,7 @@ fn replica_options(tick: Duration) -> replica::Options {
         store_survives_crashes: false,
         applies_unsynced: true,
         retain_history_ms: 3_600_000,
+        retain_small_history_ms: 3_600_000,
         retain_revisions: 1_000_000,
         compaction_interval_ms: 0,
         retain_idempotency_ms: 600_000,
@@ -246,6 +247,7 @@ fn start_among(initial_members: &[u64], hang_timeout: Duration) -> Member {
         tick,
         serve_from_index: 1,
         max_store_bytes: 0,
+        has_history_budget: false,
         wal_engine: "memory",
         admissions: Admissions::new(1, 1, 1),
     }));

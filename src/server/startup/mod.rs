@@ -387,6 +387,7 @@ fn spawn_maintenance(config: &Arc<Config>, data_dir: &DataDir, shared: &Arc<Node
     ));
     spawn_while_running(shared, full_store::watch(shared.clone()));
     spawn_while_running(shared, raft_loop::count_quotas(shared.clone()));
+    spawn_while_running(shared, raft_loop::follow_history_budget(shared.clone(), transport.clone()));
     spawn_while_running(shared, keep_addresses(config.clone(), shared.clone(), transport.clone()));
     spawn_while_running(shared, open_ports::warn_of(config.unauthenticated_ports(), shared.clone()));
     spawn_while_running(shared, level::follow(config.clone(), shared.clone()));
@@ -484,6 +485,7 @@ fn start_protocol(
         tick: config.raft.tick,
         serve_from_index: found.committed_index,
         max_store_bytes: config.limits.max_store_bytes,
+        has_history_budget: config.history.retain.is_none(),
         wal_engine: config.wal.engine.name(),
         admissions: Admissions::new(identity.member, identity.cluster_id, identity.incarnation),
     }));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use metcd_core::consensus;
 use metcd_core::replica::{self, AdvertisedInfo};
+use metcd_core::resources::history;
 use metcd_core::sender::TransportLimits;
 use metcd_setup::config::Config;
 use metcd_setup::datadir::DataDir;
@@ -106,7 +107,8 @@ pub(super) fn replica_options(
         offer_ticks: OFFER_TICKS,
         store_survives_crashes,
         applies_unsynced: config.store.backend == metcd_storage::store::StoreBackend::Memory,
-        retain_history_ms: config.history.retain.as_millis() as u64,
+        retain_history_ms: config.history.retain.unwrap_or(history::MIN_AGE).as_millis() as u64,
+        retain_small_history_ms: config.history.retain.unwrap_or(history::MAX_AGE).as_millis() as u64,
         retain_revisions: config.history.retain_revisions,
         compaction_interval_ms: config
             .as_etcd

@@ -33,6 +33,7 @@ struct MembersResponse {
     check: CheckReport,
     version: &'static str,
     alarms: Alarms,
+    history_budget: u64,
     is_led: bool,
     is_current: bool,
     /// `null` without a backup. Peers take a missing field for an older release.
@@ -261,6 +262,7 @@ impl PeerService for Service {
             check: shared.cluster_check.report(),
             version: env!("CARGO_PKG_VERSION"),
             alarms: self.node.alarms(),
+            history_budget: shared.own_history_budget(),
             is_led: shared.is_led(),
             is_current,
             backup: shared.backup.get().map(|backup| backup.report_for_peers()),

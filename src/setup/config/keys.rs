@@ -232,8 +232,9 @@ configuration! {
     }
     history: HistoryConfig in "history" {
         /// History retention time. Watches, reads at a past revision and pagination use the history. Revisions are compacted automatically
-        /// when they exceed this age or `retain_revisions`.
-        retain: Duration, default "1h", Duration(secs(1), days(3_650));
+        /// when they exceed this age or `retain_revisions`. Default: one hour, and up to seven days while the history is small (at most
+        /// 64 MiB, and less near a quota or a limit of the store, the memory or the disk).
+        retain: Option<Duration>, example "1h", Duration(secs(1), days(3_650));
         /// Maximum number of revisions in the history.
         retain_revisions: u64, default 1000000, Integer(1, 1_000 * BILLION);
     }

@@ -25,6 +25,7 @@ const TICK_MS: u64 = 100;
 pub struct Settings {
     pub members: u64,
     pub retain_history_ms: u64,
+    pub retain_small_history_ms: u64,
     pub compaction_interval_ms: u64,
     pub retain_idempotency_ms: u64,
 }
@@ -43,6 +44,7 @@ pub struct Cluster {
     pub now_ms: u64,
     /// Applies to each member from its next start.
     pub election_ticks: u64,
+    pub history_over_budget: u64,
     members: Vec<Member>,
     /// Source of boot counters, tickets and cluster IDs.
     last_number: u64,
@@ -58,6 +60,7 @@ impl Cluster {
             settings,
             now_ms: 0,
             election_ticks: 10,
+            history_over_budget: 0,
             members: Vec::new(),
             last_number: 0,
             results: Vec::new(),
@@ -133,6 +136,7 @@ impl Cluster {
             store_survives_crashes: true,
             applies_unsynced: false,
             retain_history_ms: self.settings.retain_history_ms,
+            retain_small_history_ms: self.settings.retain_small_history_ms,
             retain_revisions: u64::MAX,
             compaction_interval_ms: self.settings.compaction_interval_ms,
             retain_idempotency_ms: self.settings.retain_idempotency_ms,
@@ -283,7 +287,10 @@ impl Cluster {
     pub fn pass(&mut self, ms: u64) {
         self.now_ms += ms;
         for (slot, member) in self.members.iter_mut().enumerate() {
-            let mut observed = Observed::default();
+            let mut observed = Observed {
+                history_over_budget: self.history_over_budget,
+                ..Observed::default()
+            };
             if self.unsynced.iter().flatten().any(|(waiting, _)| *waiting == slot) {
                 observed.vitals.log_operation = Some(1);
             }

@@ -42,6 +42,7 @@ impl Run {
         let settings = Settings {
             members,
             retain_history_ms,
+            retain_small_history_ms: retain_history_ms,
             // The flags of etcd set this interval.
             compaction_interval_ms: if seed % 3 == 2 { retain_history_ms.min(HOUR) } else { 0 },
             retain_idempotency_ms: *rng.pick(&[SECOND, 10 * MINUTE, 7 * DAY]).unwrap(),
@@ -67,7 +68,7 @@ impl Run {
         };
         let written = self.cluster.write(&command(body));
         if is_checked && written.result.is_ok() {
-            let retain_ms = self.cluster.settings.retain_history_ms;
+            let retain_ms = self.cluster.settings.retain_small_history_ms;
             self.oracle
                 .expect(Item::History(written.revision), retain_ms, 0, self.cluster.now_ms);
         }
@@ -159,7 +160,7 @@ impl Run {
 
     /// Spreads `writes` over a little more than the retention.
     fn steady_period(&mut self, writes: u64) {
-        let duration_ms = self.cluster.settings.retain_history_ms * 5 / 4;
+        let duration_ms = self.cluster.settings.retain_small_history_ms * 5 / 4;
         let writes = writes.min(duration_ms / 100);
         for number in 0..writes {
             self.change_key(number % (writes / 25) == 0);
@@ -172,7 +173,7 @@ impl Run {
             for number in 0..self.rng.range(1, 30) {
                 self.change_key(number % 10 == 0);
             }
-            let pause_ms = self.rng.range(1, self.cluster.settings.retain_history_ms);
+            let pause_ms = self.rng.range(1, self.cluster.settings.retain_small_history_ms);
             self.idle(pause_ms);
             self.fail_over();
         }
@@ -310,6 +311,50 @@ fn age(seed: u64, members: u64, periods: u64) {
 #[test]
 fn run_of_a_year_keeps_all_limits() {
     age(0, 1, 18);
+}
+
+fn with_default_retention(seed: u64) -> Run {
+    let mut run = Run::new(seed, 3);
+    run.cluster = Cluster::new(Settings {
+        retain_history_ms: HOUR,
+        retain_small_history_ms: 7 * DAY,
+        compaction_interval_ms: 0,
+        ..run.cluster.settings
+    });
+    run
+}
+
+#[test]
+fn small_history_lasts_seven_days_across_restarts_and_leader_changes() {
+    for seed in 0..3 {
+        let mut run = with_default_retention(seed);
+        run.bursty_period();
+        run.steady_period(100);
+        run.fail_over_repeatedly(7 * DAY);
+        let oracle = run.finish();
+        assert!(oracle.faults.is_empty(), "seed {seed}: {:#?}", oracle.faults);
+        assert!(oracle.expired.contains("history"));
+    }
+}
+
+#[test]
+fn history_over_its_budget_lasts_one_hour() {
+    let mut run = with_default_retention(0);
+    let mut revisions = Vec::new();
+    for _ in 0..3 {
+        run.write(Body::Put(plain_put("key", vec![0])));
+        revisions.push(run.cluster.reader().revision());
+        (0..40).for_each(|_| run.idle(MINUTE));
+    }
+    assert!(run.cluster.reader().compacted_revision() < revisions[0]);
+    // The last revision is 40 minutes old.
+    for (over_budget, compacted) in [(0, 0), (2, 1)] {
+        run.cluster.history_over_budget = revisions[over_budget];
+        run.idle(SECOND / 10);
+        assert_eq!(run.cluster.reader().compacted_revision(), revisions[compacted]);
+    }
+    run.idle(22 * MINUTE);
+    assert_eq!(run.cluster.reader().compacted_revision(), revisions[2]);
 }
 
 /// `AGING_SEEDS` sets the number of runs.

@@ -113,6 +113,7 @@ impl Process {
             },
             is_busy: world.plan.has_busy_periods && (self.ticks / BUSY_TICKS).is_multiple_of(2),
             is_disk_full: world.machines[self.slot].is_full,
+            history_over_budget: 0,
             reached_by: self.reached_at.iter().filter(is_recent).map(|(&id, _)| id).collect(),
             unreached_by: others
                 .filter(|&id| {

@@ -141,6 +141,7 @@ impl Process {
             store_survives_crashes: false,
             applies_unsynced: plan.applies_unsynced,
             retain_history_ms: 3_600_000,
+            retain_small_history_ms: 3_600_000,
             retain_revisions: plan.retain_revisions,
             compaction_interval_ms: 0,
             retain_idempotency_ms: plan.idempotency_retain_ms,

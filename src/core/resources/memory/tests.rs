@@ -115,6 +115,16 @@ fn shipped_sizes_reach_their_quota_first() {
 }
 
 #[test]
+fn store_below_its_minimum_capacity_is_never_full() {
+    for limit in (6..16).map(|power| 1_u64 << (20 + power)) {
+        let store = min_capacity(limit) - 1;
+        let percent = Headroom::default().percent_used(Usage { limit, used: limit, store });
+        assert!(percent < FULL, "{limit}");
+    }
+    assert_eq!(min_capacity(1 << 30), 512 << 20);
+}
+
+#[test]
 fn snapshot_hurries_only_if_its_history_enlarges_the_store() {
     let memory = MemoryUse {
         for_history: Some(20),

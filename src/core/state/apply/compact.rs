@@ -1,13 +1,10 @@
 //! Compaction and revision jumps. They update the meta record, and garbage collection deletes the rows later.
 
-use std::ops::{Bound, ControlFlow};
-
 use super::Batch;
-use crate::kv_store::{KvStore, Order, Table};
 use crate::state::error::StateError;
 use crate::state::log::outcome::{CommandError, Success};
-use crate::state::mvcc::key::{row_key, split_row_key};
 use crate::state::mvcc::row::Row;
+use crate::state::mvcc::rows::dead_bytes_until;
 use crate::state::mvcc::txn::Stop;
 use crate::state::tables::meta::MetaRecord;
 
@@ -54,17 +51,4 @@ impl Batch<'_> {
         }
         dead_bytes_until(self.store, revision)
     }
-}
-
-/// Returns the dead bytes recorded in the last stored row at or before `revision`.
-pub(in crate::state) fn dead_bytes_until(store: &dyn KvStore, revision: u64) -> Result<u64, StateError> {
-    let mut found = Ok(0);
-    let end = row_key(revision, u32::MAX);
-    let range = (Bound::Unbounded, Bound::Included(&end[..]));
-    store.scan(Table::Revision, range, Order::Desc, &mut |key, record| {
-        let revision = split_row_key(key).map_or(revision, |(revision, _)| revision);
-        found = Row::checked(revision, record).map(|row| row.dead_bytes);
-        ControlFlow::Break(())
-    })?;
-    found
 }

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::Entry;
 
-pub(super) use self::compact::dead_bytes_until;
 use super::auth::AccountChange;
 use super::auth::share::Tier;
 use super::core::Core;

@@ -1,4 +1,4 @@
-//! Forward scans of the history.
+//! Scans of the history.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -162,4 +162,17 @@ pub(in crate::state) fn walk_within(
         visit(row);
         ControlFlow::Continue(())
     })
+}
+
+/// Returns the dead bytes recorded in the last stored row at or before `revision`.
+pub(in crate::state) fn dead_bytes_until(store: &dyn KvStore, revision: u64) -> Result<u64, StateError> {
+    let mut found = Ok(0);
+    let end = row_key(revision, u32::MAX);
+    let range = (Bound::Unbounded, Bound::Included(&end[..]));
+    store.scan(Table::Revision, range, Order::Desc, &mut |key, record| {
+        let revision = split_row_key(key).map_or(revision, |(revision, _)| revision);
+        found = Row::checked(revision, record).map(|row| row.dead_bytes);
+        ControlFlow::Break(())
+    })?;
+    found
 }

@@ -10,6 +10,7 @@ use imbl::OrdMap;
 
 use super::reader::{Pin, StateReader};
 use super::usage::child_len;
+use crate::resources::history::{Filling, MAX_BUDGET};
 use crate::state::error::StateError;
 use crate::state::log::command::{Body, KeySpan, Put, SetQuota, Txn, TxnOp, TxnOpBody};
 use crate::state::mvcc::key::{IndexSpan, unescape};
@@ -74,6 +75,7 @@ struct Position {
     compacted_revision: u64,
     written_bytes: u64,
     logical_bytes: u64,
+    history_bytes: u64,
 }
 
 impl Position {
@@ -86,6 +88,7 @@ impl Position {
             compacted_revision: meta.compacted_revision,
             written_bytes: meta.written_bytes,
             logical_bytes: meta.logical_bytes(),
+            history_bytes: meta.history_bytes(),
         }
     }
 }
@@ -146,6 +149,13 @@ impl Growth {
         usage.used.get(counter).copied().unwrap_or(0) + self.added.get(counter).map_or(0, |added| added.bytes)
     }
 
+    /// Returns whether the command would fit after a compaction of the whole history.
+    pub fn fits_without_history(&self, usage: &QuotaUsage) -> bool {
+        let history_bytes = |counter| usage.history.get(counter).copied().unwrap_or(0);
+        let mut added = self.added.iter();
+        added.all(|(counter, added)| self.needed_bytes(counter, usage).saturating_sub(history_bytes(counter)) <= added.max_bytes)
+    }
+
     /// Returns whether a newer `usage` is unnecessary for [`exceeded`](Self::exceeded). That is the case far from the limits, even if all
     /// uncounted writes went to these counters, and beyond a limit without a new compaction.
     pub fn is_decided_by(&self, usage: &QuotaUsage) -> bool {
@@ -180,6 +190,8 @@ pub struct QuotaUsage {
     at: Position,
     /// Has no entries of 0.
     used: OrdMap<Counter, u64>,
+    /// The part of `used` that a compaction can delete. Has no entries of 0.
+    history: OrdMap<Counter, u64>,
 }
 
 impl QuotaUsage {
@@ -212,14 +224,38 @@ impl QuotaUsage {
         self.at.quotas.all().map(report).collect()
     }
 
-    fn add(&mut self, key: &[u8], bytes: u64) {
-        counters(&self.at.quotas, key, |counter, _| *self.used.entry(counter).or_default() += bytes);
+    /// Returns the [budget of the history](crate::resources::history) that all quotas permit. The cost is proportional to the number of
+    /// counters with history.
+    pub fn history_budget(&self) -> u64 {
+        let budget = |(counter, own_bytes): (&Counter, &u64)| {
+            let max_bytes = match counter.parent() {
+                Some(parent) => self.at.quotas.get(parent).per_child,
+                None => self.at.quotas.get(&counter.prefix).total,
+            };
+            let bytes = self.used.get(counter).copied().unwrap_or(0);
+            Filling { bytes, max_bytes }.budget_for_prefix(*own_bytes, self.at.history_bytes)
+        };
+        self.history.iter().map(budget).fold(MAX_BUDGET, u64::min)
+    }
+
+    /// Counts a version of a key, which makes `obsolete_bytes` of that key history.
+    fn add(&mut self, key: &[u8], bytes: u64, obsolete_bytes: u64) {
+        counters(&self.at.quotas, key, |counter, _| {
+            if obsolete_bytes > 0 {
+                *self.history.entry(counter.clone()).or_default() += obsolete_bytes;
+            }
+            *self.used.entry(counter).or_default() += bytes;
+        });
     }
 
     fn subtract(&mut self, key: &[u8], bytes: u64) {
-        counters(&self.at.quotas, key, |counter, _| match self.used.get_mut(&counter) {
-            Some(used) if *used > bytes => *used -= bytes,
-            Some(_) | None => drop(self.used.remove(&counter)),
+        counters(&self.at.quotas, key, |counter, _| {
+            for sums in [&mut self.used, &mut self.history] {
+                match sums.get_mut(&counter) {
+                    Some(sum) if *sum > bytes => *sum -= bytes,
+                    Some(_) | None => drop(sums.remove(&counter)),
+                }
+            }
         });
     }
 }
@@ -270,7 +306,7 @@ impl QuotaMeter {
             false => (compacted, compacted),
         };
         if !continues {
-            (self.usage.used, self.dead_bytes) = (OrdMap::new(), None);
+            (self.usage.used, self.usage.history, self.dead_bytes) = (OrdMap::new(), OrdMap::new(), None);
             if self.usage.at.quotas.is_empty() {
                 return Ok(true);
             }
@@ -278,8 +314,11 @@ impl QuotaMeter {
         }
         let store = &*reader.shared.store;
         if added_until < revision {
+            let mut dead_bytes = dead_bytes_at(reader, added_until)?.unwrap_or(0);
             rows::walk(store, (added_until, revision), &mut |row, _| {
-                self.usage.add(row.key, logical_size(row.key, row.value.original_len()));
+                let bytes = logical_size(row.key, row.value.original_len());
+                self.usage.add(row.key, bytes, row.dead_bytes.saturating_sub(dead_bytes));
+                dead_bytes = row.dead_bytes;
                 kv::break_if(!proceed())
             })?;
         }
@@ -313,7 +352,7 @@ impl QuotaMeter {
                 false,
                 &mut |escaped, version| {
                     match unescape(escaped) {
-                        Some(key) => self.usage.add(&key, version.logical_size(&key)),
+                        Some(key) => self.usage.add(&key, version.logical_size(&key), 0),
                         None => result = Err(kv::corrupt_index()),
                     }
                     kv::break_if(!proceed())

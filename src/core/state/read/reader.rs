@@ -7,7 +7,9 @@ use std::sync::atomic::Ordering;
 use super::quota::dead_bytes_at;
 pub use super::range::{RangePage, RangeQuery, TxnRead};
 use crate::kv_store::Table;
+use crate::resources::history::revision_for;
 pub use crate::state::error::ReadError;
+use crate::state::error::StateError;
 use crate::state::log::LogPosition;
 use crate::state::log::auth_command::CallerId;
 use crate::state::log::command::{HashReport, Idempotency, MemberRecord};
@@ -15,6 +17,7 @@ use crate::state::log::outcome::KeyValue;
 use crate::state::mvcc::keyspace::check_memory;
 use crate::state::mvcc::kv::{self, AsOf};
 use crate::state::mvcc::row::{key_value, missing_row, share};
+use crate::state::mvcc::rows::dead_bytes_until;
 pub use crate::state::shared::Pin;
 use crate::state::shared::StateShared;
 use crate::state::tables::divergence::Reports;
@@ -341,6 +344,30 @@ impl StateReader {
     pub fn live_bytes(&self) -> u64 {
         self.shared
             .with(|published| published.meta.written_bytes.saturating_sub(published.meta.dead_bytes))
+    }
+
+    /// The part of [`logical_bytes`](Self::logical_bytes) that a compaction can delete.
+    pub fn history_bytes(&self) -> u64 {
+        self.shared.with(|published| published.meta.history_bytes())
+    }
+
+    /// Returns the compaction that brings [`history_bytes`](Self::history_bytes) within a budget. Reads a logarithmic number of rows.
+    pub fn revision_for_history_budget(&self, budget: u64) -> Result<u64, StateError> {
+        let (pin, meta) = self.pin_history(|published| published.meta.clone())?;
+        let bytes_after = |revision| match revision == meta.compacted_revision {
+            // The row of this revision can be deleted.
+            true => Ok(meta.history_bytes()),
+            false => dead_bytes_until(&*self.shared.store, revision).map(|dead_bytes| meta.dead_bytes.saturating_sub(dead_bytes)),
+        };
+        let revision = revision_for(budget, (meta.compacted_revision, meta.revision), bytes_after);
+        pin.check()?;
+        revision
+    }
+
+    /// Returns the newest revision that was `age_ms` old at the last applied entry, or 0.
+    pub fn recorded_revision_at_age(&self, age_ms: u64) -> u64 {
+        let stamp_ms = self.cluster_time_ms().checked_sub(age_ms);
+        stamp_ms.and_then(|stamp_ms| self.revision_before(stamp_ms)).unwrap_or(0)
     }
 
     /// Returns the newest revision sampled at or before cluster time `stamp_ms`, if any. Compacting at this revision retains all history

@@ -29,7 +29,7 @@ impl State {
     /// Fails if member IDs are zero or duplicated, the state is uninitialized, or the store fails.
     pub fn force_new_cluster(&mut self, cluster_id: u64, members: &[MemberRecord], revision_jump: u64) -> Result<(), StateError> {
         let write = self.replace_members(cluster_id, members)?;
-        let dead_bytes = crate::state::apply::dead_bytes_until(&*self.store, u64::MAX)?;
+        let dead_bytes = crate::state::mvcc::rows::dead_bytes_until(&*self.store, u64::MAX)?;
         let core = &mut self.core;
         let meta = &mut core.meta;
         meta.revision += revision_jump;

@@ -130,6 +130,11 @@ impl MetaRecord {
         }
     }
 
+    /// Returns the logical size of the versions that a compaction would delete.
+    pub(in crate::state) fn history_bytes(&self) -> u64 {
+        self.dead_bytes.saturating_sub(self.forgotten_bytes)
+    }
+
     /// Returns the number from which this cluster counts its lease IDs, and after a restore its token IDs. It is as random as the cluster ID.
     pub(in crate::state) fn id_base(&self) -> u64 {
         let bases = ASSIGNED_LEASE_IDS.end - ID_BLOCK - ASSIGNED_LEASE_IDS.start;

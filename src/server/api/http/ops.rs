@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use metcd_client::v1::Compact;
 use metcd_client::v1::status::{RaftRole, Status, Wal};
+use metcd_core::resources::history;
 use metcd_setup::config::{Config, Ui};
 use serde_json::json;
 
@@ -102,6 +103,9 @@ pub(crate) async fn status(State(app): State<Arc<App>>, caller: Requester, Query
     body.applied_index = node.applied_index;
     body.revision = status.revision;
     body.compacted_revision = status.compacted_revision;
+    if !app.config.node.witness {
+        body.min_history_seconds = Some(app.config.history.retain.unwrap_or(history::MIN_AGE).as_secs());
+    }
     body.store.bytes = status.store_bytes;
     body.writes_refused = shortage.as_ref().map(ToString::to_string);
     body.shortage = shortage.as_ref().map(responses::shortage);

@@ -271,7 +271,12 @@ impl Node {
         if !facts::grows(body) {
             return Ok(());
         }
-        let failed = match self.shortage() {
+        let mut shortage = self.shortage();
+        // The box keeps the future of every write small.
+        if shortage.is_some() && Box::pin(self.shared.free_old_history(deadline)).await {
+            shortage = self.shortage();
+        }
+        let failed = match shortage {
             Some(shortage) => Err(ProposeError::Shortage(shortage)),
             None => self.shared.check_prefix_quotas(body, deadline).await,
         };

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use metcd_client::{ClientError, KeyValue};
@@ -26,8 +26,9 @@ use super::client::args::{bytes, warn_of_wildcard};
 use super::export::{Unit, progress};
 use super::import::{FileArgs, InputArgs, Unread};
 use super::io::output::warn;
-use super::keys::consent::{confirm_prefix, confirmed_prefix_flag};
+use super::keys::consent::confirm_prefix;
 use super::keys::kv::shortened;
+use super::keys::undo::{self, Deadline};
 use super::{CliError, directory};
 
 /// Number of comparisons before a busy prefix is an error.
@@ -110,7 +111,7 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
         sync.report
             .revert
             .iter()
-            .for_each(|command| warn(&format!("the sync is incomplete. To undo its writes: {command}")));
+            .for_each(|command| warn(&sync.report.revert_until.offer("the incomplete sync", command)));
     })?;
     if sync.before_batches.is_some() {
         warn(
@@ -174,11 +175,16 @@ impl Sync<'_> {
             if is_dry || differences.is_empty() {
                 return Ok(differences);
             }
+            if self.report.revert_until.0.is_none() {
+                self.report.revert_until = Deadline::read(self.session, SystemTime::now()).await;
+            }
             let writes = Vec::from_iter(differences.iter().map(Difference::write));
             // Without --patch, the values need no memory during the write.
             let patch = self.args.patch.then_some(differences).into_iter().flatten();
             match guard.apply(self.session, bytes(&self.args.prefix), revision, &writes).await? {
                 Attempt::Applied { revision } => {
+                    let restore = guard.restore_command(self.session, bytes(&self.args.prefix), revision);
+                    self.report.revert = self.report.revert.take().or(restore);
                     self.report.add_transaction(self.session, revision, &writes);
                     self.report.patch.extend(patch);
                     return Ok(Vec::new());
@@ -282,11 +288,8 @@ impl Sync<'_> {
             return Err(shortage.into());
         }
         let writer = BatchWriter::new(self.session.client.clone());
-        let (start, keys) = (
-            self.before_batches.unwrap_or(compared),
-            confirmed_prefix_flag(bytes(&self.args.prefix)),
-        );
-        let undo = format!("metcd restore --revision {start} --delete-new {keys}{}", self.session.flags);
+        let start = self.before_batches.unwrap_or(compared);
+        let undo = undo::restore(self.session, bytes(&self.args.prefix), start);
         for batch in &batches {
             let mut rejection = None;
             let count = |write: &Write<Effect>, result| match result {

@@ -166,7 +166,7 @@ fn suggested_commands_work_as_printed_with_local_and_authentication() {
     let stored: Value = serde_json::from_slice(&local("get -o json -- -k").stdout).unwrap();
     assert!(stored["value"] == config && stored["lease"].is_string(), "{stored}");
     local("put k v");
-    follow("del --prefix '' --yes", "compaction: ");
+    follow("del --prefix '' --yes", "): ");
     assert_eq!(local("get k").text(), "v");
     follow("role revoke monitor k", "see `");
     local("put l/ff00000000000001 v --ttl 1h");

@@ -215,16 +215,13 @@ fn a_key_that_loses_its_lease_is_compared_again() {
 }
 
 #[test]
-fn a_revert_above_a_limit_advises_a_complete_restore() {
+fn a_revert_above_a_limit_writes_several_revisions() {
     let server = Server::start_with(&["--set=limits.max_txn_ops=5"]);
     prepare(&server, &["put app/old 1"]);
     let put = |key| json!({"put": {"key": format!("app/{key}"), "value": "2"}});
     let pairs = [["a", "b"], ["c", "d"], ["e", "old"]].map(|keys| json!({"txn": {"then": keys.map(put)}}));
     prepare(&server, &[&format!("txn {}", json!({"then": pairs}))]);
-    let failed = line(&server, "revert 3");
-    failed.reports(1, &["also undoes all later changes"]);
-    let advice = failed.stderr.rsplit('`').nth(1).unwrap().replace("PREFIX", "app/");
-    run(as_printed(&advice, Path::new("/")).env("METCD_ENDPOINTS", &server.url), b"").reports(0, &[]);
+    line(&server, "revert 3").reports(0, &["clients see a mixture"]);
     assert_eq!(settings(&server), "old=1");
 }
 
@@ -325,7 +322,7 @@ fn a_sync_above_a_limit_writes_nothing_without_batches() {
     sync(&server, &changed, &["--batches"]).reports(0, &["also undoes the changes of other clients"]);
 
     let done = sync(&server, &numbered(30, "2"), &["--batches"]).text();
-    let undo = done.trim().split_once("compaction: ").unwrap().1;
+    let undo = done.trim().split_once("): ").unwrap().1;
     run(as_printed(undo, Path::new("/")).env("METCD_ENDPOINTS", &server.url), b"").reports(0, &[]);
     assert_eq!(settings(&server), changed);
 }
@@ -424,7 +421,7 @@ fn a_diff_escapes_text_names_binary_values_and_has_colours_only_on_a_terminal() 
 #[test]
 fn a_revert_writes_nothing_after_a_later_change_or_a_compaction() {
     let server = Server::start();
-    for later in [&["put app/a 2"][..], &["del app/c"], &["put app/b 1", "del app/b"]] {
+    for later in [&["put app/a 3"][..], &["del app/a"], &["put app/b 2"]] {
         sync(&server, "a=1 b=1", &[]).reports(0, &[]);
         sync(&server, "a=2 c=1", &[]).reports(0, &[]);
         let bad = revision(&server);
@@ -438,7 +435,7 @@ fn a_revert_writes_nothing_after_a_later_change_or_a_compaction() {
     }
     sync(&server, "a=7", &[]).reports(0, &[]);
     let bad = revision(&server);
-    line(&server, &format!("revert {bad} {}", interfering(&server, "put app/a 8"))).reports(3, &["app/a"]);
+    line(&server, &format!("revert {bad} {}", interfering(&server, "put app/a 8"))).reports(3, &["nothing was written"]);
     prepare(&server, &[&format!("compact {}", bad + 1)]);
     for (target, why) in [
         (bad, "backups"),

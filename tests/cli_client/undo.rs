@@ -5,6 +5,7 @@ mod import;
 mod leases;
 mod messages;
 mod space;
+mod way_back;
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -185,6 +186,8 @@ fn keys_of_live_leases_are_changed_only_on_request() {
 pub enum Fault {
     /// Runs before a request whose first line contains the text.
     Before(&'static str, Box<dyn FnOnce() + Send>),
+    /// Runs before the first transaction that is small enough for a batch of short keys.
+    BeforeBatch(Box<dyn FnOnce() + Send>),
     /// Loses the response to a transaction with a put.
     LostResponse,
 }
@@ -211,6 +214,12 @@ impl Fault {
         let request = String::from_utf8_lossy(chunk);
         match self {
             Fault::Before(text, _) => request.lines().next().is_some_and(|line| line.contains(text)),
+            Fault::BeforeBatch(_) => {
+                let length = request
+                    .lines()
+                    .find_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
+                request.starts_with(TXN) && length.is_some_and(|length| length < 20_000)
+            }
             Fault::LostResponse => request.contains(r#"{"put":"#),
         }
     }
@@ -253,7 +262,7 @@ fn forward(mut client: TcpStream, port: u16, fault: &Mutex<Option<Fault>>) -> st
         }
         let fault = fault.lock().unwrap().take_if(|fault| fault.is_due(&chunk[..count]));
         match fault {
-            Some(Fault::Before(_, action)) => action(),
+            Some(Fault::Before(_, action) | Fault::BeforeBatch(action)) => action(),
             Some(Fault::LostResponse) => lose_response.send(()).unwrap(),
             None => {}
         }
@@ -340,7 +349,7 @@ fn each_source_restores_the_same_keys_and_skips_leased_keys() {
             ("skipped_leased", 2),
             ("kept_leased", 1),
         ];
-        assert_result(&restore(source, url, &["--dry-run"]), 1, &counts, "is not atomic");
+        assert_result(&restore(source, url, &["--dry-run"]), 1, &counts, "(app/taken)");
         assert_eq!(revision_of(server), start);
         assert_result(&restore(source, url, &[]), 1, &counts, "(app/taken) are attached to a live lease");
         // A watch reads the same events.
@@ -398,7 +407,8 @@ fn a_moment_must_be_in_the_source_and_a_corrupted_snapshot_changes_nothing() {
 
 #[test]
 fn a_long_restore_survives_concurrent_writes_a_compaction_and_an_interruption() {
-    let (server, files) = (Server::start(), tempfile::tempdir().unwrap());
+    let server = Server::start_with(&["--set=limits.max_txn_ops=128"]);
+    let files = tempfile::tempdir().unwrap();
     // The last 100 keys are on a second page. A page can end with a key of the maximum length.
     let key = |n: u32| format!("app/{n:04}{}", "k".repeat(if n == 999 { 4088 } else { 0 }));
     let fill = |value: &str| {
@@ -419,13 +429,14 @@ fn a_long_restore_survives_concurrent_writes_a_compaction_and_an_interruption() 
     assert!(counted_rx.try_recv().is_err(), "a later page started a new list");
 
     let (pid_tx, pid_rx) = mpsc::sync_channel(1);
-    let stop = Fault::Before(TXN, Box::new(move || assert!(signal(pid_rx.recv().unwrap(), "TERM"))));
+    let stop = Fault::BeforeBatch(Box::new(move || assert!(signal(pid_rx.recv().unwrap(), "TERM"))));
     let mut stopped = command(&["restore", &good], &proxy(&server, stop), &[]);
     let child = stopped.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     pid_tx.send(child.id()).unwrap();
     let output = output_of(child);
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(143) && stderr.contains("100 keys written"), "{stderr}");
+    assert!(stderr.contains("is not atomic"), "{stderr}");
 
     let fault = Fault::writes(&server, TXN, &["PUT /app/1050", "DELETE /app/1051"], true);
     let result = restore(&["restore", &good], &proxy(&server, fault), &[]);

@@ -9,7 +9,7 @@ use metcd_setup::datadir::DataDir;
 use metcd_storage::snapshot::etcd::{EtcdFileError, is_etcd_file};
 use metcd_storage::snapshot::{SnapshotError, verify_file};
 
-use super::online::args::{OnlineArgs, excludes_directory, requires_prefix};
+use super::online::args::{OnlineArgs, excludes_directory, requires_keys};
 use crate::cli::io::foreign::{self, Foreign};
 use crate::cli::io::output::warn;
 use crate::cli::serve::ConfigArgs;
@@ -21,18 +21,23 @@ pub(crate) use super::spool::SnapshotInput;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd snapshot restore backup.snap --data-dir metcd-data\n  \
                         metcd snapshot restore /var/lib/etcd --data-dir metcd-data\n  \
-                        # Old values of one prefix, written to the running cluster\n  \
+                        # Old values of a prefix or of one key, written to the running cluster\n  \
                         metcd snapshot restore backup.snap --prefix app/ --into 10.0.0.1:3379\n  \
+                        metcd snapshot restore backup.snap app/db --into 10.0.0.1:3379\n  \
                         # Member 1 of three; repeat for each member\n  \
                         metcd snapshot restore backup.snap --config config/node1.toml\n  \
                         metcd snapshot restore backup.snap --id 1 --data-dir d1 --listen-peer 127.0.0.1:3380 \\\n      \
                         --member 1=http://127.0.0.1:3380 --member 2=http://127.0.0.1:4380 \\\n      \
                         --member 3=http://127.0.0.1:5380\n\n\
-                        Without --prefix, run the command for each member with the same file and member list, then start the members. The result is a new \
+                        Without a key or --prefix, run the command for each member with the same file and member list, then start the members. The result is a new \
     cluster: the revision jumps beyond all earlier revisions, and watches and paginated reads of the old cluster fail with 410. A file of \
     etcd keeps its revisions and its history.")]
-#[command(mut_arg("dry_run", requires_prefix), mut_arg("prefix", excludes_directory))]
-#[command(mut_arg("revision", requires_prefix), mut_arg("at", requires_prefix))]
+#[command(
+    mut_arg("dry_run", requires_keys),
+    mut_arg("prefix", excludes_directory),
+    mut_arg("key", excludes_directory)
+)]
+#[command(mut_arg("revision", requires_keys), mut_arg("at", requires_keys))]
 #[allow(clippy::duplicated_attributes, reason = "each `mut_arg` changes another argument")]
 pub(crate) struct RestoreArgs {
     /// A snapshot of metcd or etcd, the data directory of a stopped etcd, or - for standard input.

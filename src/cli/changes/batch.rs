@@ -1,4 +1,4 @@
-//! Writes many keys in transactions that fit the limits of the server. Used by `import`, the online restore and `sync --batches`.
+//! Writes many keys in transactions that fit the limits of the server. Used by `import`, the restores, `revert` and `sync --batches`.
 //!
 //! The limits are not published, and members can have different limits. A transaction that the server rejects for its size, or whose
 //! comparison fails, is therefore split in half. A single key is sent as a raw value, so each value that `metcd put` can write is accepted.
@@ -9,16 +9,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use metcd_client::{Client, ClientError, Condition, Outcome, PutOptions};
+use metcd_client::{Client, ClientError, Condition, KeyValue, Outcome, PutOptions};
 use metcd_server::api::MAX_KEY_BYTES;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::compare::read_keys;
 use super::wire::{Comparison, Field, Operation, Txn, comparison};
+use crate::cli::client::Session;
 
 /// Keys per batch, below the default of `limits.max_txn_ops` with etcd's flags and before 0.9.0.
 pub(in crate::cli) const BATCH_KEYS: usize = 100;
 /// Bytes per batch, below the default of `limits.max_request_bytes` even if JSON escapes every byte.
 const BATCH_BYTES: usize = 1 << 20;
+/// Transactions of an atomic write before it gives up, if other clients keep changing further keys.
+const ATOMIC_ATTEMPTS: usize = 10;
 /// Concurrent puts with a TTL, which transactions do not support.
 const CONCURRENT_PUTS: usize = 32;
 /// The leader compacts the history once per second, and overwrites can fill the store in between. So a rejected request is repeated.
@@ -62,7 +66,7 @@ pub(crate) struct Write<T> {
 }
 
 impl<T> Write<T> {
-    fn bytes(&self) -> usize {
+    pub(in crate::cli) fn bytes(&self) -> usize {
         let keys = 1 + usize::from(self.expected_revision.is_some());
         keys * self.key.len() + self.change.value().map_or(0, Bytes::len)
     }
@@ -76,6 +80,12 @@ impl<T> Write<T> {
             ));
         }
         Ok(())
+    }
+
+    /// An earlier attempt whose response was lost can be the change that failed the condition.
+    fn result_after_conflict(&self, current: Option<&KeyValue>) -> KeyResult {
+        let is_written = current.map(|kv| &kv.value[..]) == self.change.value().map(|value| &value[..]);
+        if is_written { KeyResult::Written } else { KeyResult::Conflict }
     }
 
     pub(super) fn comparison(&self) -> Option<Comparison<'_>> {
@@ -202,7 +212,7 @@ impl BatchWriter {
                 self.write_each(part, &mut report).await?;
                 continue;
             };
-            if self.try_txn(part).await.map_err(|error| BatchError { first, last, error })? {
+            if self.try_txn(part).await.map_err(|error| BatchError { first, last, error })? == Some(true) {
                 part.iter().for_each(|write| report(write, KeyResult::Written));
             } else {
                 let (front, back) = part.split_at(part.len() / 2);
@@ -215,11 +225,50 @@ impl BatchWriter {
         Ok(())
     }
 
-    /// Returns false if the transaction must be split.
-    async fn try_txn<T>(&self, writes: &[&Write<T>]) -> Result<bool, ClientError> {
+    /// Writes the batches in one revision, without the keys that other clients have changed. Removes each write that it reports, so
+    /// the writes remain if they do not fit.
+    pub(in crate::cli) async fn write_atomically<T>(
+        &self,
+        session: &Session,
+        batches: &mut [Batch<T>],
+        mut report: impl FnMut(&Write<T>, KeyResult),
+    ) -> Result<(), ClientError> {
+        for _ in 0..ATOMIC_ATTEMPTS {
+            let writes = Vec::from_iter(batches.iter().flat_map(Batch::writes));
+            // A single write is atomic in any case.
+            if writes.len() < 2 {
+                break;
+            }
+            self.has_sent.store(true, Ordering::Relaxed);
+            let Some(has_succeeded) = self.try_txn(&writes).await? else { break };
+            for batch in &mut *batches {
+                if has_succeeded {
+                    std::mem::take(batch)
+                        .writes
+                        .iter()
+                        .for_each(|write| report(write, KeyResult::Written));
+                    continue;
+                }
+                let keys = Vec::from_iter(batch.writes.iter().map(|write| &write.key[..]));
+                let mut versions = read_keys(session, &keys, None).await?.into_iter();
+                batch.retain(|write| {
+                    let current = versions.next().flatten();
+                    let is_pending = write.expected_revision == Some(current.as_ref().map_or(0, |kv| kv.mod_revision));
+                    if !is_pending {
+                        report(write, write.result_after_conflict(current.as_ref()));
+                    }
+                    is_pending
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the transaction has succeeded, or `None` if it exceeds a limit.
+    async fn try_txn<T>(&self, writes: &[&Write<T>]) -> Result<Option<bool>, ClientError> {
         let bytes = writes.iter().map(|write| write.bytes()).sum();
         if writes.len() >= self.rejected_keys.load(Ordering::Relaxed) || bytes >= self.rejected_bytes.load(Ordering::Relaxed) {
-            return Ok(false);
+            return Ok(None);
         }
         let text = Txn {
             compare: &Vec::from_iter(writes.iter().filter_map(|write| write.comparison())),
@@ -228,7 +277,7 @@ impl BatchWriter {
         }
         .text()?;
         let error = match outlast_compaction(|| self.client.txn_text(text.clone())).await {
-            Ok(response) => return Ok(response["succeeded"] == true),
+            Ok(response) => return Ok(Some(response["succeeded"] == true)),
             Err(error) => error,
         };
         match error.code() {
@@ -238,7 +287,7 @@ impl BatchWriter {
             _ if is_too_large(&error) => _ = self.rejected_bytes.fetch_min(bytes, Ordering::Relaxed),
             _ => return Err(error),
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// Sends one request per key, concurrently.
@@ -285,11 +334,8 @@ impl BatchWriter {
         match sent {
             Ok(()) => Ok(KeyResult::Written),
             Err(error) if is_too_large(&error) => Ok(KeyResult::TooLarge(error.to_string())),
-            // An earlier attempt whose response was lost can be the change that failed the condition.
             Err(error) if error.code() == Some("precondition_failed") => {
-                let current = self.client.get(&write.key).await?;
-                let is_written = current.as_ref().map(|kv| &kv.value[..]) == write.change.value().map(|value| &value[..]);
-                Ok(if is_written { KeyResult::Written } else { KeyResult::Conflict })
+                Ok(write.result_after_conflict(self.client.get(&write.key).await?.as_ref()))
             }
             Err(error) => Err(error),
         }

@@ -14,10 +14,14 @@ use super::space::Shortfall;
 use super::wire::{Comparison, Field, Operation, Txn, comparison};
 use crate::cli::CliError;
 use crate::cli::client::Session;
+use crate::cli::io::output::warn;
+use crate::cli::keys::undo;
 
 /// The shape of a nested guard. The lists on one path share `limits.max_txn_ops`, and 100,000 comparisons take 56 of it.
 const LEAF_COMPARISONS: usize = 32;
 const BRANCHES: usize = 4;
+/// A revert reads its revision as one page of the history, which holds the values of one request and at least this much more.
+const REVERTIBLE_BYTES: usize = 16 << 20;
 
 pub(in crate::cli) enum Attempt {
     Applied {
@@ -102,6 +106,8 @@ pub(in crate::cli) struct PrefixGuard {
     leased: Vec<Vec<u8>>,
     /// These keys must still exist. A write gives the same result after a concurrent deletion of its key.
     unchanged: Vec<Vec<u8>>,
+    /// The size of the values that the writes overwrite or delete.
+    replaced_bytes: usize,
 }
 
 impl PrefixGuard {
@@ -111,7 +117,18 @@ impl PrefixGuard {
             self.leased.push(kv.key.clone());
         } else if is_unchanged {
             self.unchanged.push(kv.key.clone());
+        } else {
+            self.replaced_bytes += kv.value.len();
         }
+    }
+
+    /// Returns the undo of the writes at `revision` if they replace too much for a revert.
+    pub(in crate::cli) fn restore_command(&self, session: &Session, prefix: &[u8], revision: u64) -> Option<String> {
+        if self.replaced_bytes <= REVERTIBLE_BYTES {
+            return None;
+        }
+        warn("note: this change is too large for a revert, so its undo is a restore, which also undoes later changes of the prefix");
+        Some(undo::restore(session, prefix, revision - 1))
     }
 
     /// Applies the writes only if they make the prefix equal to the source, and create a revision.

@@ -10,6 +10,7 @@ use super::compare::Difference;
 use super::hunks::hunks;
 use crate::cli::client::Session;
 use crate::cli::io::output::{Format, argument, colours, print_styled, visible, warn};
+use crate::cli::keys::undo::{self, Deadline};
 use crate::cli::{CliError, print};
 
 /// Number of keys that a message names.
@@ -152,6 +153,7 @@ pub(in crate::cli) struct Report {
     pub(in crate::cli) revision: Option<u64>,
     /// The command that undoes the writes.
     pub(in crate::cli) revert: Option<String>,
+    pub(in crate::cli) revert_until: Deadline,
     /// The number of hidden names that a sync has omitted.
     pub(in crate::cli) hidden: u64,
     #[serde(skip)]
@@ -185,7 +187,8 @@ impl Report {
     pub(in crate::cli) fn add_transaction(&mut self, session: &Session, revision: u64, writes: &[Write<Effect>]) {
         writes.iter().for_each(|write| self.add_write(write));
         self.revision = Some(revision);
-        self.revert.get_or_insert(format!("metcd revert {revision}{}", session.flags));
+        self.revert
+            .get_or_insert(format!("metcd revert {revision}{}", undo::flags(session)));
     }
 
     /// Prints the summary. `planned` has the differences of a dry run.
@@ -214,6 +217,7 @@ impl Report {
             skipped,
             revision,
             revert,
+            revert_until,
             hidden,
             deleted_keys,
             ..
@@ -227,11 +231,7 @@ impl Report {
             text += &format!("\ndeleted {deleted_keys}");
             json["first_deleted"] = json!(deleted_keys.names);
         }
-        text.extend(
-            revert
-                .iter()
-                .map(|command| format!("\nto undo this before the next compaction: {command}")),
-        );
+        text.extend(revert.iter().map(|command| format!("\n{}", revert_until.offer("this", command))));
         let undo = revert.as_deref().unwrap_or("-");
         session.show(
             &json,
@@ -242,6 +242,7 @@ impl Report {
                 ("DELETED", deleted),
                 ("SKIPPED", skipped),
                 ("UNDO", &undo),
+                ("UNTIL", &revert_until.0.as_deref().unwrap_or("-")),
             ],
         )
     }

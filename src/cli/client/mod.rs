@@ -197,13 +197,13 @@ pub(crate) fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliE
         return du::run_offline(du, file, args.format());
     }
     if let ClientCommand::Snapshot(SnapshotCommand::Restore(restore)) = command {
-        return match restore.online.has_prefix() {
+        return match restore.online.has_keys() {
             true => online::snapshot::run(args, &restore.file, &restore.online),
             false => snapshot::restore(restore, args.format()),
         };
     }
     if let ClientCommand::Restore(restore) = command
-        && restore.online.has_prefix()
+        && (restore.online.key.is_none() || restore.online.delete_new)
     {
         return online::history::run(args, &restore.online);
     }
@@ -214,7 +214,9 @@ pub(crate) fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliE
         return shell::run(args);
     }
     let runtime = runtime()?;
-    let session = args.session()?;
+    let session = command
+        .online()
+        .map_or_else(|| args.session(), |online| online.redirected(args).session())?;
     let result = runtime.block_on(dispatch(&session, command));
     // After an interrupt, exit without waiting for blocking I/O.
     runtime.shutdown_background();

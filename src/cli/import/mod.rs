@@ -25,7 +25,7 @@ mod permissions;
 mod preview;
 mod settings;
 mod table;
-mod undo;
+pub(super) mod undo;
 
 use std::io::{self, BufReader, IsTerminal as _, Read};
 use std::path::{Path, PathBuf};

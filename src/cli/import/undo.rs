@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use futures_util::future::select_all;
 use metcd_client::{ClientError, Outcome};
@@ -14,7 +15,7 @@ use crate::cli::changes::batch::{Batch, BatchError, BatchWriter, Change, KeyResu
 use crate::cli::client::{Session, runtime};
 use crate::cli::io::output::warn;
 use crate::cli::io::signals::is_ignored;
-use crate::cli::keys::consent::confirmed_prefix_flag;
+use crate::cli::keys::undo::{self, Deadline};
 
 /// More folders share one command.
 const MAX_COMMANDS: usize = 8;
@@ -62,6 +63,7 @@ impl Changed {
 #[derive(Clone)]
 pub(super) struct Undo {
     flags: String,
+    deadline: Deadline,
     /// The revision before the first write, if it is known.
     revision: Option<u64>,
     /// Includes the writes with an unknown outcome.
@@ -78,7 +80,8 @@ impl Undo {
             Err(error) => return Err(error),
         };
         let undo = Undo {
-            flags: session.flags.clone(),
+            flags: undo::flags(session),
+            deadline: Deadline::read(session, SystemTime::now()).await,
             revision,
             changed: Arc::default(),
         };
@@ -116,7 +119,7 @@ impl Undo {
 
     fn print_for(&self, changed: &Changed) {
         if let Some(revision) = self.revision {
-            print_commands(&self.flags, revision, &changed.scopes(), changed.has_leases);
+            print_commands(&self.flags, &self.deadline, revision, &changed.scopes(), changed.has_leases);
         }
     }
 
@@ -150,7 +153,7 @@ impl Undo {
 }
 
 /// Prints the restore of each prefix to the revision before an import.
-pub(super) fn print_commands(flags: &str, revision: u64, prefixes: &[&[u8]], has_leases: bool) {
+pub(super) fn print_commands(flags: &str, deadline: &Deadline, revision: u64, prefixes: &[&[u8]], has_leases: bool) {
     let scope = match prefixes {
         [] => return,
         [b""] => "to ALL keys of the store",
@@ -164,20 +167,19 @@ pub(super) fn print_commands(flags: &str, revision: u64, prefixes: &[&[u8]], has
         "note: the undo also reverts later writes of other clients {scope}{locks}, and restores no lease, so try it with --dry-run"
     ));
     for prefix in prefixes {
-        warn(&format!(
-            "to undo the partial import before the next compaction: metcd restore --revision {revision} --delete-new{leases} {}{flags}",
-            confirmed_prefix_flag(prefix)
-        ));
+        let keys = undo::restored_prefix(prefix);
+        let command = format!("metcd restore --revision {revision} --delete-new{leases} {keys}{flags}");
+        warn(&deadline.offer("the partial import", &command));
     }
 }
 
-pub(super) fn common_prefix<'a>(one: &'a [u8], other: &'a [u8]) -> &'a [u8] {
+pub(in crate::cli) fn common_prefix<'a>(one: &'a [u8], other: &'a [u8]) -> &'a [u8] {
     let length = one.iter().zip(other).take_while(|(one, other)| one == other).count();
     one.split_at(length).0
 }
 
 /// Shortens a prefix to an argument without NUL, which does not end within a character.
-fn typable(prefix: &[u8]) -> &[u8] {
+pub(in crate::cli) fn typable(prefix: &[u8]) -> &[u8] {
     let prefix = prefix.split(|byte| *byte == 0).next().unwrap_or_default();
     match std::str::from_utf8(prefix) {
         Err(error) if error.error_len().is_none() => prefix.split_at(error.valid_up_to()).0,

@@ -3,12 +3,13 @@
 use std::ffi::OsString;
 
 use clap::{ArgGroup, Args};
-use metcd_client::{Condition, HistoryOptions, KeyValue, PutOptions, Range};
+use metcd_client::{ClientError, Condition, HistoryOptions, KeyValue, PutOptions, Range};
 use metcd_server::backup::{Target, format_time};
 
 use super::missing::{self, Lookup};
 use crate::cli::CliError;
-use crate::cli::backup::online::args::{OnlineArgs, requires_prefix};
+use crate::cli::backup::online::args::OnlineArgs;
+use crate::cli::backup::online::history::explain;
 use crate::cli::backup::online::no_space;
 use crate::cli::backup::online::summary::Summary;
 use crate::cli::changes::compare::{Difference, State, compare, get_at};
@@ -43,18 +44,14 @@ pub(crate) struct DiffArgs {
   metcd restore config --revision 41
   metcd restore config --at 10m --dry-run
 
-A restore skips keys with a lease, and never overwrites a concurrent write. With --prefix, it is not atomic, can be repeated after an \
-interruption, and uses $TMPDIR.
+A restore skips keys with a lease, and never overwrites a concurrent write. It is one revision if it fits into a transaction. \
+Otherwise, it can be repeated after an interruption. --prefix uses $TMPDIR.
 
-If the revision is compacted, `metcd snapshot restore` and `metcd backup restore` accept the same flags.",
+If the revision is compacted, `metcd snapshot restore` and `metcd backup restore` accept the same key or flags.",
     group(ArgGroup::new("moment").args(["revision", "at"]).required(true)),
-    mut_arg("into", |flag| flag.help("The cluster whose history is read and whose keys are written [default: --endpoints]")),
-    mut_arg("delete_new", requires_prefix)
+    mut_arg("into", |flag| flag.help("The cluster whose history is read and whose keys are written [default: --endpoints]"))
 )]
 pub(crate) struct RestoreArgs {
-    /// A single key, instead of --prefix.
-    #[arg(conflicts_with = "prefix")]
-    key: Option<OsString>,
     #[command(flatten)]
     pub(in crate::cli) online: OnlineArgs,
 }
@@ -123,7 +120,7 @@ async fn diff_key(session: &Session, key: &[u8], from: u64, to: Option<u64>) -> 
 
 /// Reads a key at a revision. A compacted revision works if the version of that time survived the compaction, because `log` lists that
 /// version.
-async fn at(session: &Session, key: &[u8], revision: Option<u64>) -> Result<Option<KeyValue>, CliError> {
+async fn at(session: &Session, key: &[u8], revision: Option<u64>) -> Result<Option<KeyValue>, ClientError> {
     let get = async |revision| session.client.get_with(key, &get_at(revision)).await;
     let failed = match get(revision).await {
         Ok(found) => return Ok(found),
@@ -135,7 +132,7 @@ async fn at(session: &Session, key: &[u8], revision: Option<u64>) -> Result<Opti
             return Ok(kept);
         }
     }
-    Err(failed.into())
+    Err(failed)
 }
 
 async fn no_change_before(session: &Session, key: &[u8], time_ms: u64) -> CliError {
@@ -158,14 +155,9 @@ async fn no_change_before(session: &Session, key: &[u8], time_ms: u64) -> CliErr
     CliError::Failed(format!("the history has no change of {typed} at or before {time}: {remedy}"))
 }
 
-/// Restores a single key.
+/// Restores a single key, also if only its version of that time has survived a compaction.
 pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), CliError> {
-    let Some(typed) = &args.key else {
-        return Err(CliError::usage(
-            "specify a key, --prefix PREFIX, or --prefix '' for every key: see --help",
-        ));
-    };
-    let key = key(typed)?;
+    let key = args.online.selected()?;
     let revision = match args.online.target() {
         Target::Revision(revision) => revision,
         Target::Time(time_ms) => match revision_of_key_at(session, key, time_ms).await? {
@@ -175,7 +167,7 @@ pub(crate) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         Target::Latest => return Err(CliError::usage("specify --revision or --at")),
     };
     args.online.note_relative_time(revision);
-    let Some(old) = at(session, key, Some(revision)).await? else {
+    let Some(old) = at(session, key, Some(revision)).await.map_err(explain)? else {
         let (typed, hint) = (
             session.key_as_typed(key),
             missing::hint(session, key, Lookup::Keys(Some(revision))).await,

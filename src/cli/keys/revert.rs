@@ -1,25 +1,33 @@
 //! `metcd revert`: undoes one revision.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::time::SystemTime;
 
 use clap::Args;
 use metcd_client::v1::EventKind;
-use metcd_client::{ClientError, HistoryOptions, Range};
+use metcd_client::{ClientError, HistoryOptions, KeyValue, Range};
 
 use super::history::one_change;
+use super::undo::{self, Deadline};
 use crate::cli::CliError;
-use crate::cli::changes::batch::has_revision;
-use crate::cli::changes::compare::{Difference, readable_ranges};
+use crate::cli::backup::online::history::OTHER_SOURCES;
+use crate::cli::changes::batch::{Batch, BatchWriter, KeyResult, Write, has_revision};
+use crate::cli::changes::compare::{Difference, read_keys, readable_ranges};
 use crate::cli::changes::guard::{self, Attempt, keys_between};
-use crate::cli::changes::show::{Keys, Report};
+use crate::cli::changes::show::{Effect, Keys, Report};
+use crate::cli::changes::space::Space;
 use crate::cli::client::Session;
-use crate::cli::export::{Unit, progress};
+use crate::cli::import::undo::{common_prefix, typable};
+use crate::cli::io::output::warn;
+
+const CONCURRENT: &str = "another client has changed a key during the revert";
 
 /// `metcd revert`
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  metcd revert 57 --dry-run\n  metcd revert 57\n\nIf one of its keys has changed since, nothing is \
-    written, and the exit code is 3. A key that had a lease before the revision is not restored."
+    after_help = "Examples:\n  metcd revert 57 --dry-run\n  metcd revert 57\n\nIf one of its keys has another value by now, \
+    nothing is written, and the exit code is 3. So revert later changes first. A revert is one revision if it fits into a transaction. \
+    A key that had a lease before the revision is not restored."
 )]
 pub(crate) struct RevertArgs {
     /// The revision, as shown by `metcd log`.
@@ -38,46 +46,52 @@ type Inverse = BTreeMap<Vec<u8>, Difference>;
 
 pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliError> {
     let (session, revision) = (session.linearizable(), args.revision);
-    let (mut keys, ranges) = read(&session, revision).await?;
-    let (mut lost, mut new_leased, mut kept, mut report) = (Keys::default(), Keys::default(), Keys::default(), Report::default());
-    keys.retain(|key, Difference { old, new }| {
-        let is_protected = !args.include_leased && old.as_ref().is_some_and(|old| old.lease.is_some());
-        match new {
+    let keys = read(&session, revision).await?;
+    let versions = read_keys(&session, &Vec::from_iter(keys.keys().map(Vec::as_slice)), None).await?;
+    let [mut lost, mut new_leased, mut kept, mut changed]: [Keys; 4] = Default::default();
+    let (mut report, mut compared, mut planned) = (Report::default(), Vec::new(), Vec::new());
+    for ((key, Difference { old: written, new }), now) in keys.into_iter().zip(versions) {
+        let is_protected = !args.include_leased && has_lease(&written) && has_lease(&now);
+        let mod_revision = now.as_ref().map_or(0, |now| now.mod_revision);
+        match &new {
             // The owner of a lock or a registration can have exited, and nothing would delete the restored key.
-            Some(new) if new.lease.is_some() => lost.add(key),
-            Some(_) if is_protected => kept.add(key),
-            None if is_protected => new_leased.add(key),
-            Some(_) | None => return true,
+            Some(new) if new.lease.is_some() => lost.add(&key),
+            Some(_) if is_protected => kept.add(&key),
+            None if is_protected => new_leased.add(&key),
+            _ if is_equal(&written, &new) => report.unchanged += 1,
+            // An interrupted revert can be repeated.
+            _ if is_equal(&now, &new) => {
+                report.unchanged += 1;
+                compared.push((key, mod_revision));
+            }
+            _ if is_equal(&now, &written) => {
+                planned.push(Difference { old: now, new });
+                compared.push((key, mod_revision));
+            }
+            _ => changed.add(&key),
         }
-        false
-    });
-    check_unchanged(&session, &ranges, &keys, revision).await?;
-    let guard = Vec::from_iter(
-        keys.iter()
-            .map(|(key, change)| has_revision(key, change.old.as_ref().map_or(0, |_| revision))),
-    );
-    let is_needed = |change: &&Difference| !change.has_equal_values() || change.old.as_ref().is_some_and(|old| old.lease.is_some());
-    let writes = Vec::from_iter(keys.values().filter(is_needed).map(Difference::write));
-    (report.unchanged, report.skipped) = ((keys.len() - writes.len()) as u64, lost.count + new_leased.count + kept.count);
-    if !args.dry_run && !writes.is_empty() {
+    }
+    if changed.count > 0 {
+        return Err(CliError::NotMet(format!(
+            "{changed} have changed since revision {revision}, so nothing was written: `metcd{} log` shows their changes. Revert those first",
+            session.flags
+        )));
+    }
+    report.skipped = lost.count + new_leased.count + kept.count;
+    if !args.dry_run && !planned.is_empty() {
+        report.revert_until = Deadline::read(&session, SystemTime::now()).await;
+        let guard = Vec::from_iter(compared.iter().map(|(key, revision)| has_revision(key, *revision)));
+        let writes = Vec::from_iter(planned.iter().map(Difference::write));
         match guard::apply(&session, &guard, &writes).await? {
             Attempt::Applied { revision } => report.add_transaction(&session, revision, &writes),
-            Attempt::Conflict => {
-                check_unchanged(&session, &ranges, &keys, revision).await?;
-                return Err(CliError::NotMet(format!(
-                    "a key has changed since revision {revision}, so nothing was written"
-                )));
-            }
-            Attempt::TooLarge(excess) => {
-                let cause = excess.with_advice(&restore_advice(&session, revision));
-                return Err(CliError::Failed(format!("the revert does not fit into one transaction: {cause}")));
-            }
+            Attempt::Conflict => return Err(CliError::NotMet(format!("{CONCURRENT}, so nothing was written: repeat the revert"))),
+            Attempt::TooLarge(excess) if excess.error.code() == Some("value_too_large") => return Err(excess.error.into()),
+            Attempt::TooLarge(_) => write_batches(&session, writes, &mut report).await?,
         }
     }
     lost.report("not reverted", "had a lease, so their owners must write them again");
     new_leased.report("note", "are attached to a live lease and are kept: --include-leased deletes them");
     kept.report("not reverted", "are attached to a live lease: --include-leased overwrites them");
-    let planned = Vec::from_iter(keys.into_values().filter(|change| is_needed(&change)));
     report.show(&session, args.dry_run.then_some(&planned))?;
     match kept.count {
         0 => Ok(()),
@@ -87,16 +101,56 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
     }
 }
 
-fn restore_advice(session: &Session, revision: u64) -> String {
-    format!(
-        "use `metcd{} restore --revision {} --delete-new --prefix PREFIX`, which also undoes all later changes of that prefix",
-        session.flags,
-        revision - 1
-    )
+fn has_lease(version: &Option<KeyValue>) -> bool {
+    version.as_ref().is_some_and(|kv| kv.lease.is_some())
 }
 
-/// Reads all keys of a revision. Also returns the readable ranges that contain them.
-async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>), CliError> {
+fn is_equal(one: &Option<KeyValue>, other: &Option<KeyValue>) -> bool {
+    one.as_ref().map(|kv| (&kv.value, kv.lease)) == other.as_ref().map(|kv| (&kv.value, kv.lease))
+}
+
+/// A small transaction can delete more than any transaction can write, and its printed undo must work.
+async fn write_batches(session: &Session, writes: Vec<Write<Effect>>, report: &mut Report) -> Result<(), CliError> {
+    let prefix = writes
+        .iter()
+        .map(|write| &write.key[..])
+        .reduce(common_prefix)
+        .unwrap_or_default()
+        .to_vec();
+    let (mut last, mut space) = (Batch::default(), Space::read(session).await);
+    let mut batches = Vec::from_iter(writes.into_iter().filter_map(|write| last.push(write)));
+    batches.push(last);
+    batches.iter().for_each(|batch| space.add_batch(batch));
+    if let Some(shortage) = space.shortage(session).await {
+        return Err(shortage.into());
+    }
+    warn("note: this revert exceeds one transaction, so clients see a mixture. Its undo also reverts later writes of other clients");
+    // A restore of all keys would undo far more than this revert.
+    if !typable(&prefix).is_empty() {
+        report.revert = Some(undo::restore(session, typable(&prefix), session.revision().await?));
+    }
+    // The comparisons make a retry safe.
+    let writer = BatchWriter::new(session.client.clone().without_idempotency_keys());
+    for batch in &batches {
+        let mut failure = None;
+        let count = |write: &Write<Effect>, result| match result {
+            KeyResult::Written => report.add_write(write),
+            KeyResult::Conflict => failure = Some(CONCURRENT.to_owned()),
+            KeyResult::TooLarge(why) => failure = Some(why),
+        };
+        let result = writer.write(batch, count).await;
+        if let Some(why) = result.err().map(|failure| CliError::from(failure.error).to_string()).or(failure) {
+            return Err(CliError::Failed(format!(
+                "{why}: the revert is incomplete. Correct the cause, and repeat it"
+            )));
+        }
+    }
+    report.revision = Some(session.revision().await?);
+    Ok(())
+}
+
+/// Reads all keys of a revision.
+async fn read(session: &Session, revision: u64) -> Result<Inverse, CliError> {
     let options = HistoryOptions {
         limit: Some(1),
         before: Some(revision + 1),
@@ -122,11 +176,13 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
                     continue;
                 }
                 return Err(CliError::Failed(format!(
-                    "revision {revision} is too large for a revert, so nothing was written: {}",
-                    restore_advice(session, revision)
+                    "revision {revision} is too large for a revert, so nothing was written: use `metcd{} restore --revision {} --delete-new \
+                     --prefix PREFIX`, which also undoes all later changes of that prefix",
+                    session.flags,
+                    revision - 1
                 )));
             }
-            page => page?.changes,
+            page => page.map_err(|error| not_covered(revision, error))?.changes,
         };
         let Some(change) = changes.into_iter().find(|change| change.revision == revision) else {
             continue;
@@ -178,49 +234,15 @@ async fn read(session: &Session, revision: u64) -> Result<(Inverse, Vec<Range>),
         let old = (last.kind == EventKind::Put).then_some(last.kv);
         Some((key, Difference { old, new }))
     });
-    Ok((inverse.collect(), used))
+    Ok(inverse.collect())
 }
 
 fn not_covered(revision: u64, error: ClientError) -> CliError {
-    if error.code() != Some("compacted") {
-        return error.into();
-    }
-    CliError::Failed(format!(
-        "cannot revert revision {revision}: the state before it is only in backups: {error}"
-    ))
-}
-
-/// Fails if one of the keys has changed after the revision. Only the history shows a key that was created and deleted again.
-async fn check_unchanged(session: &Session, ranges: &[Range], keys: &Inverse, revision: u64) -> Result<(), CliError> {
-    let (bar, mut changed) = (progress("check", Unit::Keys, 0), BTreeSet::new());
-    for range in ranges {
-        let mut options = HistoryOptions {
-            limit: Some(1000),
-            before: None,
-            keys_only: true,
-            prev: false,
-        };
-        loop {
-            let page = session.client.history(range, &options).await?;
-            let later = page
-                .changes
-                .into_iter()
-                .filter(|change| change.revision > revision)
-                .flat_map(|change| change.events);
-            changed.extend(bar.wrap_iter(later).map(|event| event.kv.key).filter(|key| keys.contains_key(key)));
-            options.before = page.next;
-            if page.next <= Some(revision + 1) {
-                break;
-            }
-        }
-    }
-    let mut named = Keys::default();
-    changed.iter().for_each(|key| named.add(key));
-    match named.count {
-        0 => Ok(()),
-        _ => Err(CliError::NotMet(format!(
-            "{named} have changed since revision {revision}, so nothing was written: `metcd{} log` shows their changes",
-            session.flags
-        ))),
+    match error.problem().and_then(|problem| problem.compacted_revision) {
+        Some(oldest) => CliError::Failed(format!(
+            "cannot revert revision {revision}, because the history before revision {oldest} is compacted. The earlier values are only in \
+             backups: sync an older commit, or {OTHER_SOURCES}"
+        )),
+        None => error.into(),
     }
 }

@@ -59,7 +59,7 @@ fn parse(text: &[u8]) -> Result<(Vec<u8>, Value), CliError> {
 /// Commits a transaction and prints its result.
 pub(crate) async fn commit(session: &Session, text: &[u8]) -> Result<(), CliError> {
     let (text, txn) = parse(text)?;
-    let everything = Range::Prefix(Vec::new());
+    let (everything, start) = (Range::Prefix(Vec::new()), std::time::SystemTime::now());
     if deletes(&txn, "then") || deletes(&txn, "else") {
         consent::confirm_deletion(session, &everything).await?;
     }
@@ -70,7 +70,7 @@ pub(crate) async fn commit(session: &Session, text: &[u8]) -> Result<(), CliErro
     if deletes(&txn, if succeeded { "then" } else { "else" })
         && let Some(revision) = response.get("revision").and_then(Value::as_u64)
     {
-        undo::print_hint(session, b"", revision);
+        undo::print_hint(session, b"", revision, start).await;
     }
     match succeeded {
         true => Ok(()),

@@ -1,25 +1,72 @@
-//! The undo hint for bulk deletions and restores.
+//! The commands that undo a write, and the time until which the history has their source.
+
+use std::io::IsTerminal as _;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use metcd_client::text::units::format_duration;
+use metcd_server::backup::format_time;
+use serde::Serialize;
 
 use super::consent::confirmed_prefix_flag;
 use crate::cli::client::Session;
+use crate::cli::directory::check_prefix;
 use crate::cli::io::output::{hint, warn};
 
-/// Prints the command that undoes the deletion at `revision`. For a non-empty prefix, prints it only on a terminal.
-pub(crate) fn print_hint(session: &Session, prefix: &[u8], revision: u64) {
-    print_restore_hint(session, prefix, &format!("--revision {}", revision.saturating_sub(1)));
+/// A retention of this length stands for no limit by age.
+const UNLIMITED_SECONDS: u64 = 10 * 365 * 24 * 3600;
+
+/// The time until which an undo is guaranteed. `None` if the member reports no limit by age, as before 0.10.0.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(in crate::cli) struct Deadline(pub(in crate::cli) Option<String>);
+
+impl Deadline {
+    /// `start` precedes the first write.
+    pub(in crate::cli) async fn read(session: &Session, start: SystemTime) -> Deadline {
+        let status = session.client.member_status().await.ok();
+        let seconds = status.and_then(|status| status.min_history_seconds);
+        let start = start.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs();
+        let limited = seconds.filter(|seconds| *seconds < UNLIMITED_SECONDS);
+        Deadline(limited.map(|seconds| format_time((start + seconds) * 1000)))
+    }
+
+    /// Returns the line that offers a command.
+    pub(in crate::cli) fn offer(&self, subject: &str, command: &str) -> String {
+        match &self.0 {
+            Some(time) => format!("to undo {subject} (guaranteed until {time}, within history.retain_revisions): {command}"),
+            None => format!("to undo {subject} (before the next compaction, by default after one hour): {command}"),
+        }
+    }
 }
 
-/// Like [`print_hint`], with the options of the restore.
-pub(in crate::cli) fn print_restore_hint(session: &Session, prefix: &[u8], options: &str) {
-    let keys = confirmed_prefix_flag(prefix);
-    let text = format!(
-        "to undo this before the next compaction: metcd restore {options} {keys}{}",
-        session.flags
-    );
-    print_for(prefix, &text);
+/// Returns the client options of an undo. It can be as slow as the write, so it keeps the time limit.
+pub(in crate::cli) fn flags(session: &Session) -> String {
+    let timeout = session.timeout.map(|timeout| format!(" --timeout {}", format_duration(timeout)));
+    session.flags.clone() + &timeout.unwrap_or_default()
 }
 
-/// Prints a part of an undo hint.
+/// Returns the flags with which a restore accepts a prefix, also in a script.
+pub(in crate::cli) fn restored_prefix(prefix: &[u8]) -> String {
+    confirmed_prefix_flag(prefix) + check_prefix(prefix).map_or(" --include-neighbors", |()| "")
+}
+
+/// Returns the command that gives a prefix its state of `revision`, and deletes its later keys.
+pub(in crate::cli) fn restore(session: &Session, prefix: &[u8], revision: u64) -> String {
+    let (keys, flags) = (restored_prefix(prefix), flags(session));
+    format!("metcd restore --revision {revision} --delete-new {keys}{flags}")
+}
+
+/// Prints the command that undoes the deletion at `revision`, as [`print_for`] does.
+pub(crate) async fn print_hint(session: &Session, prefix: &[u8], revision: u64, start: SystemTime) {
+    // A script that gets no hint needs no further request.
+    if !prefix.is_empty() && !std::io::stderr().is_terminal() {
+        return;
+    }
+    let (before, keys) = (revision.saturating_sub(1), restored_prefix(prefix));
+    let command = format!("metcd restore --revision {before} {keys}{}", flags(session));
+    print_for(prefix, &Deadline::read(session, start).await.offer("this", &command));
+}
+
+/// Prints a part of an undo hint. For a non-empty prefix, prints it only on a terminal.
 pub(in crate::cli) fn print_for(prefix: &[u8], text: &str) {
     match prefix.is_empty() {
         true => warn(text),

@@ -50,8 +50,8 @@ fn why_wrong(path: &[&str], matches: &ArgMatches, words: &[OsString]) -> Option<
     let has = |id| is_given(matches, id);
     if !has("local") {
         // These commands otherwise create a data directory. They must not change a cluster that the user has not named.
-        if matches!(path, ["snapshot" | "backup", "restore"]) && has("prefix") && !has("into") {
-            return Some("--prefix writes to a running cluster: select it with --into URL, or on a member, with --local");
+        if matches!(path, ["snapshot" | "backup", "restore"]) && has("keys") && !has("into") {
+            return Some("a restore of keys writes to a running cluster: select it with --into URL, or on a member, with --local");
         }
         return None;
     }
@@ -61,7 +61,7 @@ fn why_wrong(path: &[&str], matches: &ArgMatches, words: &[OsString]) -> Option<
     if has("endpoints") && position("--endpoints") > position("--local") {
         return Some("--local cannot be used with --endpoints");
     }
-    let creates_directory = !has("prefix") && (path == ["snapshot", "restore"] || (path == ["backup", "restore"] && !has("file")));
+    let creates_directory = !has("keys") && (path == ["snapshot", "restore"] || (path == ["backup", "restore"] && !has("file")));
     if creates_directory && !has("data_dir") && !has("config") && !has("sets") && misses_local_member(matches) {
         return Some("--local does not select the directory of a restore: use --config with the file of the member");
     }
@@ -89,7 +89,7 @@ fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'stat
         (_, "endpoints" | "cacert") if has("local") && !has("into") => "with --local",
         ([.., "restore"], "endpoints") if has("into") => "with --into, which names the cluster",
         // The user can mistake this for a restore into the cluster. Commands that only read a file accept the flags silently.
-        (["snapshot" | "backup", "restore"], "endpoints" | "local") if !has("prefix") => "here: this restore changes no running cluster",
+        (["snapshot" | "backup", "restore"], "endpoints" | "local") if !has("keys") => "here: this restore changes no running cluster",
         (
             ["snapshot" | "backup", "restore"],
             "id"
@@ -102,9 +102,9 @@ fn why_ignored(path: &[&str], flag: &str, matches: &ArgMatches) -> Option<&'stat
             | "join"
             | "store"
             | "wal",
-        ) if has("prefix") || (path[0] == "backup" && has("file")) => "here: this restore creates no data directory",
-        (["snapshot", "restore"], "config" | "set") if has("prefix") => "here: this restore creates no data directory",
-        (["snapshot" | "backup", "restore"], "delete-new" | "include-leased") if !has("prefix") => "without --prefix",
+        ) if has("keys") || (path[0] == "backup" && has("file")) => "here: this restore creates no data directory",
+        (["snapshot", "restore"], "config" | "set") if has("keys") => "here: this restore creates no data directory",
+        (["snapshot" | "backup", "restore"], "delete-new" | "include-leased") if !has("keys") => "without a key or --prefix",
         (["bench", _], "theta") if !is("distribution", "zipf") => "without --distribution zipf",
         (["cert", "new"], "san") if has("clients") && !has("members") && !has("renew") => "without --member or --renew",
         (["cert", "new"], "data-dir" | "backup-url") if !has("members") => "without --member",
@@ -270,7 +270,12 @@ mod tests {
             "--local snapshot restore f --prefix p --data-dir d",
             "--local snapshot restore f --revision 1 --data-dir d",
             "--local backup restore d --prefix p --file f",
-            "restore k --revision 1 --into a",
+            "snapshot restore f k",
+            "snapshot restore f k --into a --prefix p",
+            "snapshot restore f k --into a --data-dir d",
+            "backup restore d k",
+            "backup restore d k --into a --file f",
+            "restore k --revision 1 --include-neighbors",
             "restore k --revision 1 --prefix p",
             "restore --prefix p",
             "import f --delete",

@@ -305,7 +305,10 @@ fn the_check_needs_only_the_write_permission_and_finds_a_missing_one() {
     assert_eq!(succeeds(with_token(&server, &root).args(["ls", "--count"])).text(), "0\n");
 
     let piped = run(with_token(&server, &bob).arg("import"), foreign.as_bytes()).stderr;
-    assert!(piped.contains("--revision 1 --delete-new --prefix app/K0\n"), "{piped}");
+    assert!(
+        piped.contains("--revision 1 --delete-new --prefix app/K0 --include-neighbors --timeout"),
+        "{piped}"
+    );
 
     let own = with_line_180(objects("v"), r#"{"key":"single","value":"v"}"#);
     let done = import_file(with_token(&server, &bob), &[], &own);

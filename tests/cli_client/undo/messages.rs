@@ -123,7 +123,7 @@ fn a_restore_of_all_keys_asks_on_a_terminal_and_its_undo_command_works() {
         if flag == "--yes" || response == "y\r" {
             assert_eq!(values(&server), "a=1 b=1 ");
             assert!(shown.contains("also reverts later writes"), "{shown}");
-            let (_, undo) = shown.split_once("next compaction: ").expect(&shown);
+            let (_, undo) = shown.split_once("): ").expect(&shown);
             succeeds(&mut as_printed(undo.lines().next().unwrap(), dir.path()));
         }
         assert_eq!(values(&server), "b=2 c=2 ", "{shown}");

@@ -315,7 +315,7 @@ async fn each_rollback_of_all_members_continues_the_backup_in_a_directory() {
         store.restore(&[]).await.unwrap_err(),
         store.restore_cluster(&cluster_id).await.unwrap_err(),
         store
-            .backup("restore", &["--prefix=k", "--revision=2", "--into", &url])
+            .backup("restore", &["--prefix=k", "--include-neighbors", "--revision=2", "--into", &url])
             .await
             .unwrap_err(),
         store.backup("verify", &["--endpoints", &url]).await.unwrap_err(),

@@ -17,7 +17,7 @@ use serde_json::json;
 use super::{Interrupt, SourceArgs, in_temporary_files, temporary_directory};
 use crate::cli::CliError;
 use crate::cli::backup::offline::{described, report_effects};
-use crate::cli::backup::online::args::{OnlineArgs, excludes_directory, requires_prefix};
+use crate::cli::backup::online::args::{OnlineArgs, excludes_directory, requires_keys};
 use crate::cli::backup::online::cluster::Cluster;
 use crate::cli::backup::online::copy::{CopyWriter, KeyCopy};
 use crate::cli::backup::online::plan::{Coverage, OldKeys};
@@ -39,10 +39,13 @@ const PAGE_BYTES: usize = 4 << 20;
                         # A snapshot file for `metcd snapshot restore`\n  \
                         metcd backup restore /mnt/backup --revision 4711 --file backup.snap\n  \
                         # Old values of one prefix, written to the running cluster\n  \
-                        metcd backup restore /mnt/backup --revision 4711 --prefix app/ --into 10.0.0.1:3379\n\n\
-                        Without --at and --revision, the command restores the end of the backup. --file and --prefix use $TMPDIR.",
-    mut_arg("dry_run", requires_prefix),
-    mut_arg("prefix", excludes_directory)
+                        metcd backup restore /mnt/backup --revision 4711 --prefix app/ --into 10.0.0.1:3379\n  \
+                        # One key, which follows the URL\n  \
+                        metcd backup restore /mnt/backup app/db --revision 4711 --into 10.0.0.1:3379\n\n\
+                        Without --at and --revision, the command restores the end of the backup. --file, a key and --prefix use $TMPDIR.",
+    mut_arg("dry_run", requires_keys),
+    mut_arg("prefix", excludes_directory),
+    mut_arg("key", excludes_directory)
 )]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
@@ -50,7 +53,7 @@ pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(in crate::cli) online: OnlineArgs,
     /// Write a snapshot file instead of a data directory.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["prefix", "drop_tokens", "data_dir"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["key", "prefix", "drop_tokens", "data_dir"])]
     file: Option<PathBuf>,
     /// Omit all tokens, which may have been revoked since the restored moment.
     #[arg(long)]
@@ -93,13 +96,13 @@ impl Source<'_> {
 }
 
 pub(super) fn run(client: &ClientArgs, args: &RestoreArgs, interrupt: &Interrupt) -> Result<(), CliError> {
-    if args.online.has_relative_time() && args.file.is_none() && !args.online.has_prefix() {
+    if args.online.has_relative_time() && args.file.is_none() && !args.online.has_keys() {
         return Err(CliError::usage(
             "each member must restore the same moment: use --at with a date, a time and a time zone, or --revision",
         ));
     }
     let config = args.config.load_for(args.source.used_keys())?.config;
-    let running = if args.online.has_prefix() {
+    let running = if args.online.has_keys() {
         Some(args.online.redirected(client))
     } else {
         None
@@ -116,7 +119,7 @@ pub(super) fn run(client: &ClientArgs, args: &RestoreArgs, interrupt: &Interrupt
     };
     match &args.file {
         Some(file) => to_file(&mut source, file, client.format()),
-        None if args.online.has_prefix() => to_cluster(&mut source, &Cluster::connect(client, &args.online, interrupt)?),
+        None if args.online.has_keys() => to_cluster(&mut source, &Cluster::connect(client, &args.online, interrupt)?),
         None => to_data_directory(&mut source, &args.config.load_for_restore()?, args.drop_tokens, client.format()),
     }
 }
@@ -126,7 +129,7 @@ fn to_cluster(source: &mut Source<'_>, cluster: &Cluster<'_>) -> Result<(), CliE
     write::run(cluster, old_keys(source, cluster)?, current)
 }
 
-/// Rebuilds the state, and keeps only the keys of the prefix.
+/// Rebuilds the state, and keeps only the selected keys.
 fn old_keys(source: &mut Source<'_>, cluster: &Cluster<'_>) -> Result<OldKeys, CliError> {
     let scratch = temporary_directory()?;
     let rebuilt = source.rebuild(scratch.path())?;
@@ -134,7 +137,7 @@ fn old_keys(source: &mut Source<'_>, cluster: &Cluster<'_>) -> Result<OldKeys, C
     let end = source.catalog.head().unwrap_or(rebuilt.point);
     Ok(OldKeys {
         is_from_history: false,
-        keys: copy_keys(&reader, cluster.prefix, source.interrupt)?,
+        keys: copy_keys(&reader, cluster.span.clone(), source.interrupt)?,
         revision: rebuilt.point.revision,
         coverage: Coverage {
             last_revision: cluster.check_origin(Some(reader.cluster_id()))?.then_some(end.revision),
@@ -147,13 +150,13 @@ fn old_keys(source: &mut Source<'_>, cluster: &Cluster<'_>) -> Result<OldKeys, C
     })
 }
 
-fn copy_keys(reader: &StateReader, prefix: &[u8], interrupt: &Interrupt) -> Result<KeyCopy, CliError> {
+fn copy_keys(reader: &StateReader, span: KeySpan, interrupt: &Interrupt) -> Result<KeyCopy, CliError> {
     let mut keys = CopyWriter::new();
     let mut progress = Progress::new("reading the restored keys", 0);
     let mut query = RangeQuery {
         limit: PAGE_KEYS,
         max_bytes: PAGE_BYTES,
-        ..RangeQuery::of(KeySpan::prefix(prefix))
+        ..RangeQuery::of(span)
     };
     loop {
         interrupt.check()?;

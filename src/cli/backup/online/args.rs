@@ -5,8 +5,11 @@ use std::ffi::OsString;
 use clap::{Arg, Args};
 use metcd_server::backup::{Target, format_time};
 
+use crate::cli::CliError;
 use crate::cli::changes::moment::Moment;
 use crate::cli::client::ClientArgs;
+use crate::cli::client::args::{bytes, key};
+use crate::cli::directory::check_prefix;
 use crate::cli::io::output::warn;
 
 #[derive(Debug, Args)]
@@ -17,15 +20,21 @@ pub(in crate::cli) struct OnlineArgs {
     /// Restore the state at this time, such as 2027-01-31T14:05:00Z, or this long ago, such as 10m.
     #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "revision")]
     at: Option<Moment>,
-    /// Write the keys of --prefix to the running cluster with these client URLs. On a member, --local can select the cluster instead.
-    #[arg(long, value_name = "URL", requires = "prefix")]
+    /// Write the keys to the running cluster with these client URLs. On a member, --local can select the cluster instead.
+    #[arg(long, value_name = "URL", requires = "keys")]
     pub(super) into: Option<String>,
-    /// The keys to restore in a running cluster. '' selects every key.
-    #[arg(long, value_name = "PREFIX")]
-    pub(super) prefix: Option<OsString>,
-    /// With --prefix, also delete the keys that did not exist at the restored moment.
+    /// A single key to restore in a running cluster, instead of --prefix.
+    #[arg(group = "keys")]
+    pub(in crate::cli) key: Option<OsString>,
+    /// The keys to restore in a running cluster, such as app/. Must not end in a letter or a digit. '' selects every key.
+    #[arg(long, value_name = "PREFIX", group = "keys")]
+    prefix: Option<OsString>,
+    /// Accept a prefix such as app, which also selects app2/ and app_password.
+    #[arg(long, requires = "prefix")]
+    include_neighbors: bool,
+    /// Also delete the selected keys that did not exist at the restored moment.
     #[arg(long)]
-    pub(super) delete_new: bool,
+    pub(in crate::cli) delete_new: bool,
     /// In a running cluster, also overwrite and delete keys that are attached to a live lease, such as held locks.
     #[arg(long)]
     pub(in crate::cli) include_leased: bool,
@@ -47,8 +56,21 @@ impl OnlineArgs {
     }
 
     /// Returns whether the flags select an online restore.
-    pub(in crate::cli) fn has_prefix(&self) -> bool {
-        self.prefix.is_some()
+    pub(in crate::cli) fn has_keys(&self) -> bool {
+        self.key.is_some() || self.prefix.is_some()
+    }
+
+    /// Returns the prefix, or the single key.
+    pub(in crate::cli) fn selected(&self) -> Result<&[u8], CliError> {
+        let Some(prefix) = self.prefix.as_ref().map(bytes) else {
+            let missing = || CliError::usage("specify a key, --prefix PREFIX, or --prefix '' for every key: see --help");
+            return key(self.key.as_ref().ok_or_else(missing)?);
+        };
+        if !self.include_neighbors {
+            let remedy = "For one key, omit --prefix. To restore the neighbors too, add --include-neighbors";
+            check_prefix(prefix).map_err(|error| error.map_message(|message| format!("{message}. {remedy}")))?;
+        }
+        Ok(prefix)
     }
 
     pub(in crate::cli) fn target(&self) -> Target {
@@ -81,11 +103,11 @@ impl OnlineArgs {
     }
 }
 
-pub(in crate::cli) fn requires_prefix(flag: Arg) -> Arg {
-    flag.requires("prefix")
+pub(in crate::cli) fn requires_keys(flag: Arg) -> Arg {
+    flag.requires("keys")
 }
 
-/// For `--prefix` of a command that otherwise creates a data directory.
+/// For the key and `--prefix` of a command that otherwise creates a data directory.
 pub(in crate::cli) fn excludes_directory(flag: Arg) -> Arg {
     flag.conflicts_with_all(["drop_tokens", "data_dir"])
 }

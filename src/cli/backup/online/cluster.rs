@@ -11,10 +11,10 @@ use super::args::OnlineArgs;
 use super::copy::{CopyWriter, KeyCopy};
 use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
-use crate::cli::changes::guard::key_after;
+use crate::cli::changes::guard::{key_after, keys_between};
 use crate::cli::client::{ClientArgs, Session, advice, runtime};
-use crate::cli::io::output::warn;
-use crate::cli::keys::consent;
+use crate::cli::io::output::{argument, warn};
+use crate::cli::keys::{consent, undo};
 
 /// The cluster that receives the keys.
 pub(in crate::cli::backup) struct Cluster<'a> {
@@ -22,7 +22,10 @@ pub(in crate::cli::backup) struct Cluster<'a> {
     pub(super) interrupt: &'a Interrupt,
     pub(super) session: Session,
     pub(super) runtime: Runtime,
-    pub(in crate::cli::backup) prefix: &'a [u8],
+    /// The prefix, or the single key.
+    pub(super) prefix: &'a [u8],
+    pub(in crate::cli::backup) span: KeySpan,
+    pub(super) range: Range,
     /// The revision at the start of the command. Each later write is concurrent.
     pub(super) start_revision: u64,
     /// The flags of the session are those of `--local`.
@@ -36,17 +39,17 @@ impl<'a> Cluster<'a> {
         args: &'a OnlineArgs,
         interrupt: &'a Interrupt,
     ) -> Result<Cluster<'a>, CliError> {
-        let prefix = args
-            .prefix
-            .as_ref()
-            .ok_or_else(|| CliError::usage("specify --prefix"))?
-            .as_encoded_bytes();
+        let prefix = args.selected()?;
+        let (span, range) = match args.key {
+            Some(_) => (KeySpan::single(prefix), keys_between(prefix, prefix)),
+            None => (KeySpan::prefix(prefix), Range::prefix(prefix)),
+        };
         if !args.dry_run {
             consent::require_yes(prefix, args.yes, "restores all keys")?;
         }
         let mut session = args.redirected(client).session()?.linearizable();
         let runtime = runtime()?;
-        let counted = runtime.block_on(session.client.count(&Range::prefix(prefix), None));
+        let counted = runtime.block_on(session.client.count(&range, None));
         let is_redirected = client.is_local() && args.into.is_some();
         let start_revision = match counted.map_err(|error| client.explain_missing_token(error.into())) {
             Ok(page) => page.revision,
@@ -73,9 +76,20 @@ impl<'a> Cluster<'a> {
             session,
             runtime,
             prefix,
+            span,
+            range,
             start_revision,
             is_local,
         })
+    }
+
+    /// Returns the last arguments of another restore of the same keys.
+    pub(super) fn selection(&self) -> String {
+        match self.args.key {
+            Some(_) if self.prefix.starts_with(b"-") => format!("-- {}", argument(self.prefix)),
+            Some(_) => argument(self.prefix),
+            None => undo::restored_prefix(self.prefix),
+        }
     }
 
     /// Returns whether a source is from this cluster, and otherwise warns. A restored cluster needs the backups of its predecessor.
@@ -120,7 +134,7 @@ impl<'a> Cluster<'a> {
     ) -> Result<KeyCopy, CliError> {
         let mut copy = CopyWriter::new();
         let mut page = read(&UnreadKeys {
-            range: Range::prefix(self.prefix),
+            range: self.range.clone(),
             token: None,
         })?;
         let total = page.count;
@@ -138,7 +152,7 @@ impl<'a> Cluster<'a> {
             self.interrupt.check()?;
             let range = Range::Between {
                 start: key_after(&last.key),
-                end: KeySpan::prefix(self.prefix).end.map(|end| end.to_vec()),
+                end: self.span.end.as_ref().map(|end| end.to_vec()),
             };
             page = read(&UnreadKeys { range, token: page.next })?;
         }
@@ -151,7 +165,7 @@ impl<'a> Cluster<'a> {
             after: rest.token.clone(),
             ..ListOptions::default()
         };
-        self.list(&Range::prefix(self.prefix), &options)
+        self.list(&self.range, &options)
     }
 
     fn list(&self, range: &Range, options: &ListOptions) -> Result<Page, ClientError> {

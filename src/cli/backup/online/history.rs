@@ -13,7 +13,7 @@ use crate::cli::backup::interrupt::Interrupt;
 use crate::cli::changes::moment::revision_at;
 use crate::cli::client::ClientArgs;
 
-const OTHER_SOURCES: &str =
+pub(in crate::cli) const OTHER_SOURCES: &str =
     "use `metcd snapshot restore FILE --prefix PREFIX --into URL`, or `metcd backup restore BACKUP --prefix PREFIX --into URL`";
 
 pub(in crate::cli) fn run(client: &ClientArgs, args: &OnlineArgs) -> Result<(), CliError> {
@@ -56,9 +56,12 @@ fn revision_of_time(cluster: &Cluster<'_>, time_ms: u64) -> Result<u64, CliError
     }
 }
 
-fn explain(error: ClientError) -> CliError {
-    if error.code() == Some("compacted") {
-        return CliError::Failed(format!("{error}. Nothing was written. For an older state, {OTHER_SOURCES}"));
+/// Replaces the server's advice on watches.
+pub(in crate::cli) fn explain(error: ClientError) -> CliError {
+    match error.problem().and_then(|problem| problem.compacted_revision) {
+        Some(oldest) => CliError::Failed(format!(
+            "the history before revision {oldest} is compacted. Nothing was written. For an older state, {OTHER_SOURCES}"
+        )),
+        None => error.into(),
     }
-    error.into()
 }

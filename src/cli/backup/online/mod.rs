@@ -1,4 +1,4 @@
-//! The online restore: writes the old values of a prefix to a running cluster, as ordinary transactions of the caller.
+//! The online restore: writes the old values of a key or a prefix to a running cluster, as ordinary transactions of the caller.
 //!
 //! ```text
 //! history, snapshot file or continuous backup → temporary copy ┐
@@ -9,6 +9,7 @@
 //! *Invariants*
 //! - Both copies are complete before the first write. A corrupted source changes nothing, and a later compaction has no effect.
 //! - A first comparison writes nothing. It checks the space, and counts the changes for the confirmation.
+//! - The writes are one transaction if the limits of the member allow it.
 //! - Each write compares the revision that its key had at the start of the command, so it never overwrites a concurrent write.
 //! - A key with a lease on either side is not changed, unless the user asks for it.
 //! - The command stores no state. A repeated command finds the restored keys unchanged, and writes the rest.

@@ -10,7 +10,6 @@ use crate::cli::changes::space::Shortfall;
 use crate::cli::client::Session;
 use crate::cli::client::args::prefix_flag;
 use crate::cli::io::output::argument;
-use crate::cli::keys::consent::confirmed_prefix_flag;
 
 pub(super) const NOTHING_WRITTEN: &str = "Nothing was written";
 
@@ -67,10 +66,7 @@ fn through_snapshot(cluster: &Cluster<'_>, revision: u64) -> String {
     let current = cluster.start_revision;
     let file = format!("history-{current}.snap");
     let keys = format!("--revision {revision} {}", prefix_flag(cluster.prefix));
-    let mut restore = format!(
-        "snapshot restore {file} --revision {revision} {}",
-        confirmed_prefix_flag(cluster.prefix)
-    );
+    let mut restore = format!("snapshot restore {file} --revision {revision}");
     if !cluster.is_local {
         let urls = Vec::from_iter(cluster.session.client.endpoints()).join(",");
         restore += &format!(" --into {}", argument(urls.as_bytes()));
@@ -89,7 +85,7 @@ fn through_snapshot(cluster: &Cluster<'_>, revision: u64) -> String {
         // If the history still has the revision, then so does the file.
         ("Check it again", read_history),
         ("Only after the snapshot save, free its space", format!("compact {current}")),
-        ("Restore the keys from the file", restore),
+        ("Restore the keys from the file", format!("{restore} {}", cluster.selection())),
     ];
     format!(
         "Alternatively, an administrator takes these steps, and stops at an error. {}. After the compaction, the file is the only copy, \

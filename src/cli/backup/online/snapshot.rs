@@ -115,7 +115,7 @@ fn old_keys(cluster: &Cluster<'_>, input: &SnapshotInput, mut content: Content) 
                 continue;
             }
             dated_revision = time_ms.and(Some(kv.mod_revision));
-            if kv.key.starts_with(cluster.prefix) {
+            if cluster.span.contains(&kv.key) {
                 keys.push(&kv)?;
             }
         }

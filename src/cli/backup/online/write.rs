@@ -1,8 +1,10 @@
 //! The steps that all sources share: the check of the space, the confirmation, and the writes.
 
 use std::io::{self, IsTerminal as _};
+use std::time::SystemTime;
 
-use metcd_client::Range;
+use metcd_client::ClientError;
+use metcd_setup::config::{MAX_REQUEST_BYTES, MAX_TXN_OPS};
 
 use super::cluster::Cluster;
 use super::copy::KeyCopy;
@@ -10,12 +12,15 @@ use super::no_space::{self, NOTHING_WRITTEN};
 use super::plan::{OldKeys, Plan};
 use super::summary::Summary;
 use crate::cli::CliError;
-use crate::cli::changes::batch::{BatchWriter, KeyResult};
+use crate::cli::changes::batch::{BatchWriter, KeyResult, Write};
 use crate::cli::changes::space::{Shortfall, Space};
 use crate::cli::client::args::{prefix_flag, warn_of_wildcard};
 use crate::cli::io::output::{argument, warn};
-use crate::cli::keys::{consent, undo};
+use crate::cli::keys::consent;
+use crate::cli::keys::undo::{self, Deadline};
 
+/// The default of `limits.max_request_bytes`. Members do not publish their limits, so a dry run assumes the defaults.
+const USUAL_REQUEST_BYTES: u64 = 8 << 20;
 const NOT_ATOMIC: &str = "note: this restore is not atomic: clients see each of its transactions";
 
 /// Restores the prefix, and prints the result. `current` is the result of [`Cluster::copy_current_keys`].
@@ -23,12 +28,14 @@ pub(in crate::cli::backup) fn run(cluster: &Cluster<'_>, mut old: OldKeys, mut c
     let session = &cluster.session;
     cluster.args.note_relative_time(old.revision);
     let again = cluster.args.repetition(old.revision);
-    let expected = rehearse(cluster, &mut old, &mut current)?;
-    if expected.has_changes() {
-        warn(&format!("{NOT_ATOMIC}. After an interruption, {again}"));
-    } else {
-        warn_of_no_change(cluster, &expected);
+    let (expected, bytes) = rehearse(cluster, &mut old, &mut current)?;
+    let fits = |max_bytes| expected.written + expected.deleted <= MAX_TXN_OPS && bytes <= max_bytes;
+    if !expected.has_changes() {
+        explain_no_change(cluster, &expected)?;
+    } else if cluster.args.dry_run && !fits(USUAL_REQUEST_BYTES) {
+        warn(NOT_ATOMIC);
     }
+    let can_fit = fits(MAX_REQUEST_BYTES);
     if cluster.args.dry_run || !expected.has_changes() {
         expected.print_notes(session, old.is_from_history);
         return expected.show(session);
@@ -47,7 +54,8 @@ pub(in crate::cli::backup) fn run(cluster: &Cluster<'_>, mut old: OldKeys, mut c
         }
     }
     let mut plan = Plan::new(cluster, &mut old, &mut current, "restoring the keys")?;
-    let result = write(cluster, &mut plan);
+    let deadline = cluster.runtime.block_on(Deadline::read(session, SystemTime::now()));
+    let result = write(cluster, &mut plan, can_fit);
     let summary = plan.summary;
     // The notes and the hint also matter for the keys before an error.
     summary.print_notes(session, old.is_from_history);
@@ -57,7 +65,9 @@ pub(in crate::cli::backup) fn run(cluster: &Cluster<'_>, mut old: OldKeys, mut c
             cluster.prefix,
             "note: the following command also reverts later writes of other clients, and restores no lease, so try it with --dry-run",
         );
-        undo::print_restore_hint(session, cluster.prefix, &format!("--revision {}{deletion}", cluster.start_revision));
+        let (start, flags, keys) = (cluster.start_revision, undo::flags(session), cluster.selection());
+        let command = format!("metcd restore --revision {start}{deletion}{flags} {keys}");
+        undo::print_for(cluster.prefix, &deadline.offer("this", &command));
     }
     if result.is_err() && cluster.interrupt.check().is_err() {
         warn(&format!("interrupted: {}. To complete the restore, {again}", summary.so_far()));
@@ -66,25 +76,39 @@ pub(in crate::cli::backup) fn run(cluster: &Cluster<'_>, mut old: OldKeys, mut c
     summary.show(session)
 }
 
-/// Returns the expected result without a write. Fails if the writes do not fit.
-fn rehearse(cluster: &Cluster<'_>, old: &mut OldKeys, current: &mut KeyCopy) -> Result<Summary, CliError> {
+/// Returns the expected result without a write, and the size of the writes. Fails if the writes do not fit.
+fn rehearse(cluster: &Cluster<'_>, old: &mut OldKeys, current: &mut KeyCopy) -> Result<(Summary, u64), CliError> {
     let mut space = cluster.runtime.block_on(Space::read(&cluster.session));
-    let mut plan = Plan::new(cluster, old, current, "comparing the keys")?;
+    let (mut plan, mut bytes) = (Plan::new(cluster, old, current, "comparing the keys")?, 0);
     while let Some(batch) = plan.next_batch()? {
         space.add_batch(&batch);
+        bytes += batch.writes().iter().map(Write::bytes).sum::<usize>() as u64;
         batch.writes().iter().for_each(|write| plan.summary.add(write, KeyResult::Written));
     }
     match cluster.runtime.block_on(space.shortage(&cluster.session)) {
         Some(shortage) => Err(no_space::for_prefix(cluster, plan.old, &shortage, NOTHING_WRITTEN)),
-        None => Ok(plan.summary),
+        None => Ok((plan.summary, bytes)),
     }
 }
 
 /// A wrong prefix, revision or time zone would otherwise look like a successful restore.
-fn warn_of_no_change(cluster: &Cluster<'_>, summary: &Summary) {
-    let keys = prefix_flag(cluster.prefix);
+fn explain_no_change(cluster: &Cluster<'_>, summary: &Summary) -> Result<(), CliError> {
+    let is_one_key = cluster.args.key.is_some();
+    let keys = if is_one_key {
+        cluster.selection()
+    } else {
+        prefix_flag(cluster.prefix)
+    };
     let revision = summary.restored_revision;
-    if summary.skipped() > 0 {
+    if is_one_key && summary.skipped_leased > 0 {
+        return Err(CliError::Failed(format!(
+            "{keys} is not restored, because it had a lease: its owner must write it again"
+        )));
+    } else if is_one_key && !cluster.args.delete_new && summary.unchanged + summary.skipped() == 0 {
+        return Err(CliError::NotMet(format!(
+            "{keys} did not exist at revision {revision}: for the keys below it, use --prefix"
+        )));
+    } else if summary.skipped() > 0 {
         warn("warning: nothing is restored, because each key that differs is skipped");
     } else if summary.unchanged + summary.new + summary.skipped_leased == 0 {
         warn(&format!(
@@ -98,6 +122,7 @@ fn warn_of_no_change(cluster: &Cluster<'_>, summary: &Summary) {
             cluster.session.flags
         ));
     }
+    Ok(())
 }
 
 /// As for `del`, only a terminal asks, and only before a loss that is probably a mistake.
@@ -118,33 +143,51 @@ fn needs_confirmation(cluster: &Cluster<'_>, old: &OldKeys, current: &KeyCopy, e
     if expected.deleted < current.count {
         return Ok(false);
     }
-    let range = Range::prefix(cluster.prefix);
     cluster
         .runtime
-        .block_on(consent::has_all_keys(&cluster.session, &range, current.count))
+        .block_on(consent::has_all_keys(&cluster.session, &cluster.range, current.count))
 }
 
-fn write(cluster: &Cluster<'_>, plan: &mut Plan<'_>) -> Result<(), CliError> {
+/// `can_fit` is true if some settings accept all writes in one transaction, which also bounds their memory.
+fn write(cluster: &Cluster<'_>, plan: &mut Plan<'_>, can_fit: bool) -> Result<(), CliError> {
     // The comparisons make a retry safe.
     let writer = BatchWriter::new(cluster.session.client.clone().without_idempotency_keys());
-    while let Some(batch) = plan.next_batch()? {
-        let writing = writer.write(&batch, |write, result| plan.summary.add(write, result));
-        let Err(failure) = cluster.runtime.block_on(writing) else {
-            continue;
-        };
-        let stopped = format!(
-            "restore stopped at the key {}, with {}",
-            argument(&failure.first.key),
-            plan.summary.so_far()
-        );
-        if let Some(shortage) = Shortfall::of_error(&cluster.session, &failure.error) {
-            return Err(no_space::for_prefix(cluster, plan.old, &shortage, &format!("The {stopped}")));
-        }
-        let error = CliError::from(failure.error);
-        return Err(CliError::Failed(format!(
-            "{error}: the {stopped}. Correct the cause, and {}",
+    let mut batches = Vec::new();
+    while can_fit && let Some(batch) = plan.next_batch()? {
+        batches.push(batch);
+    }
+    let writing = writer.write_atomically(&cluster.session, &mut batches, |write, result| plan.summary.add(write, result));
+    cluster
+        .runtime
+        .block_on(writing)
+        .map_err(|error| stopped(cluster, plan, "", error))?;
+    if !can_fit || batches.iter().flat_map(|batch| batch.writes()).count() > 1 {
+        warn(&format!(
+            "{NOT_ATOMIC}. After an interruption, {}",
             cluster.args.repetition(plan.old.revision)
-        )));
+        ));
+    }
+    let mut batches = batches.into_iter().filter(|batch| !batch.writes().is_empty());
+    while let Some(batch) = batches.next().map_or_else(|| plan.next_batch(), |batch| Ok(Some(batch)))? {
+        cluster.interrupt.check()?;
+        let writing = writer.write(&batch, |write, result| plan.summary.add(write, result));
+        if let Err(failure) = cluster.runtime.block_on(writing) {
+            return Err(stopped(
+                cluster,
+                plan,
+                &format!(" at the key {}", argument(&failure.first.key)),
+                failure.error,
+            ));
+        }
     }
     Ok(())
+}
+
+fn stopped(cluster: &Cluster<'_>, plan: &Plan<'_>, place: &str, error: ClientError) -> CliError {
+    let stopped = format!("restore stopped{place}, with {}", plan.summary.so_far());
+    if let Some(shortage) = Shortfall::of_error(&cluster.session, &error) {
+        return no_space::for_prefix(cluster, plan.old, &shortage, &format!("The {stopped}"));
+    }
+    let (error, again) = (CliError::from(error), cluster.args.repetition(plan.old.revision));
+    CliError::Failed(format!("{error}: the {stopped}. Correct the cause, and {again}"))
 }

@@ -42,6 +42,7 @@ use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, file_or_variable};
 use crate::cli::io::output::warn;
 use crate::cli::io::process::{interrupted, unless_interrupted};
+use crate::cli::keys::undo::{self, Deadline};
 
 /// The source counts as idle if its revision is unchanged for this time.
 const QUIET: Duration = Duration::from_secs(1);
@@ -97,6 +98,7 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str, has_yes:
         begun = begin(session, args, has_yes, source, target, &report) => begun,
     };
     let (mut mirror, start_revision, jump) = begun?;
+    let deadline = Deadline::read(session, std::time::SystemTime::now()).await;
     let renewals = mirror.leases.clone().keep(mirror.source.clone(), mirror.target.clone());
     let caught_up = tokio::select! {
         never = renewals => match never {},
@@ -110,7 +112,7 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str, has_yes:
     if result.is_err() && mirror.target.has_written() {
         let prefix = args.prefix.as_ref().map(bytes).unwrap_or_default();
         warn("note: the undo covers only this run of the import");
-        super::undo::print_commands(&session.flags, start_revision, &[prefix], true);
+        super::undo::print_commands(&undo::flags(session), &deadline, start_revision, &[prefix], true);
     }
     match result {
         Ok(end) => end.tell(session, &mirror),

@@ -148,8 +148,7 @@ async fn keep_current(client: Client, range: Range, state: watch::Sender<State>,
     loop {
         let update = async {
             if must_read {
-                replace(&state, read(&client, &range).await?);
-                interruption.send_replace(None);
+                replace(&state, read(&client, &range).await?, &interruption);
                 must_read = false;
             }
             follow(&client, &range, &state, &interruption).await
@@ -170,8 +169,10 @@ fn needs_list(error: &ClientError) -> bool {
     matches!(error.code(), Some("compacted" | "future_revision"))
 }
 
-fn replace(state: &watch::Sender<State>, new: State) {
+fn replace(state: &watch::Sender<State>, new: State, interruption: &watch::Sender<Option<ClientError>>) {
     state.send_if_modified(|state| {
+        // Under the lock, so that another thread sees the new keys and `is_current` together.
+        interruption.send_replace(None);
         let old = std::mem::replace(state, new);
         old.kvs != state.kvs || old.error.is_some()
     });

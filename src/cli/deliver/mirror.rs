@@ -4,7 +4,7 @@
 
 use std::convert::Infallible;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::Stdio;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::notice::Notice;
 use super::retry::{Retry, succeeds, unless_stopped};
-use super::volume::{Version, Volume, is_full};
+use super::volume::{Volume, is_full};
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, warn_of_wildcard};
 use crate::cli::io::output::warn;
@@ -31,19 +31,23 @@ const REPORT_AFTER: Duration = Duration::from_secs(2);
 /// The time in which a token file can get a new token.
 const TOKEN_GRACE: Duration = Duration::from_secs(10);
 
+/// The directory of the newest files, and their revision.
+type Version = Option<(Rc<Path>, u64)>;
+
 /// `metcd mirror`
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  metcd mirror --prefix nginx/ --directory /etc/nginx/live -- nginx -s reload\n  \
      metcd mirror --prefix app/ --directory /config --mode 644 --once\n\n\
      Each key becomes a file with its exact value, also a key with a lease. A key without a safe file name is skipped with a warning. \
+     Of two keys such as a and a/b, the one that was created first has a file. \
      As in a mounted ConfigMap, each name in DIR is a link into DIR/..data, which is replaced atomically. To read several files of one \
-     revision, resolve DIR/..data first: a replaced version stays for 2 s.\n\n\
+     revision, resolve DIR/..data first: a replaced version stays for 2 s, or until the mirror exits.\n\n\
      The command runs after the first state and after each change. Changes during a run give one further run. METCD_MIRROR_DIR has the \
      files of METCD_REVISION until the run ends. A failed run is repeated after a pause that grows from 0.5 s to 30 s, or after the next \
      change. If the mirror exits, the command gets SIGTERM, then SIGKILL after 5 s.\n\n\
-     During an outage, the files stay and the mirror waits, also at its start and with --once. After a loss of the permission, the \
-     files stay and the exit code is 1."
+     During an outage, the files stay and the mirror waits, also at its start and with --once. It follows a restored or new \
+     cluster, so an empty cluster removes all files. After a loss of the permission, the files stay and the exit code is 1."
 )]
 pub(crate) struct MirrorArgs {
     /// Key prefix, which is no part of the file names.
@@ -102,7 +106,7 @@ async fn follow(
     client: &Client,
     args: &MirrorArgs,
     volume: &mut Volume,
-    versions: &watch::Sender<Option<Rc<Version>>>,
+    versions: &watch::Sender<Version>,
 ) -> Result<Infallible, CliError> {
     let mut copy = connect(client, Range::prefix(bytes(&args.prefix))).await?;
     let mut outages = pin!(log_outages(copy.interruption()));
@@ -110,11 +114,11 @@ async fn follow(
     loop {
         let begun = Instant::now();
         // The task of the copy shares this thread, so the revision belongs to the entries.
-        match volume.publish(copy.revision(), copy.entries()) {
-            Ok(version) => {
+        match volume.publish(copy.entries()) {
+            Ok(path) => {
                 retry = Retry::default();
-                if version.is_some() {
-                    versions.send_replace(version);
+                if versions.borrow().as_ref().is_none_or(|(sent, _)| *sent != path) {
+                    versions.send_replace(Some((path, copy.revision())));
                 }
             }
             Err(error) if is_full(&error) && !args.once => {
@@ -144,7 +148,9 @@ async fn connect(client: &Client, range: Range) -> Result<LocalCopy, ClientError
     loop {
         match client.local_copy(range.clone()).await {
             // A compaction or a new cluster can abort a list of several pages.
-            Err(error) if error.code() == Some("compacted") => notice.retry("the read was aborted", error).await,
+            Err(error) if matches!(error.code(), Some("compacted" | "future_revision")) => {
+                notice.retry("the read was aborted", error).await
+            }
             Err(error) if client.can_recover(&error) && !is_unauthenticated(&error) => {
                 notice.retry("the cluster is unavailable", error).await
             }
@@ -179,7 +185,7 @@ fn is_unauthenticated(error: &ClientError) -> bool {
 /// Runs the command for the newest version, until a run has succeeded.
 async fn reload(
     args: &MirrorArgs,
-    mut versions: watch::Receiver<Option<Rc<Version>>>,
+    mut versions: watch::Receiver<Version>,
     mut stop: impl Future<Output = CliError> + Unpin,
 ) -> Result<(), CliError> {
     let mut retry = Retry::default();
@@ -192,12 +198,12 @@ async fn reload(
         };
         unless_stopped(&mut stop, next).await?;
         let version = versions.borrow_and_update().clone();
-        if let (Some(version), false) = (version, args.command.is_empty()) {
-            let running = spawn(&args.command, |child| {
-                child.env("METCD_REVISION", version.revision.to_string());
-                child.env("METCD_MIRROR_DIR", &version.path).stdin(Stdio::null());
-            })?;
-            if !succeeds(running, version.revision, &mut stop).await? {
+        if let (Some((path, revision)), false) = (version, args.command.is_empty()) {
+            let started = spawn(&args.command, |child| {
+                child.env("METCD_REVISION", revision.to_string());
+                child.env("METCD_MIRROR_DIR", &*path).stdin(Stdio::null());
+            });
+            if !succeeds(started, revision, &mut stop).await? {
                 retry.fail();
                 if args.once && retry.is_persistent() {
                     return Err(CliError::failed("the files are written, but each run of the command has failed"));

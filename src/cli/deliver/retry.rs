@@ -17,15 +17,17 @@ const TRIES: u32 = 3;
 #[derive(Default)]
 pub(in crate::cli) struct Retry {
     failures: u32,
+    pause: Duration,
     due: Option<Instant>,
 }
 
 impl Retry {
-    /// Starts the next pause. A failure during a pause does not extend it, so that new work cannot postpone the repetition.
+    /// Starts the next pause. A failure during a pause extends neither it nor the next one, so new work cannot postpone the repetition.
     pub(in crate::cli) fn fail(&mut self) {
         let now = Instant::now();
         if self.due.is_none_or(|due| due <= now) {
-            self.due = Some(now + FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(self.failures)).min(MAX_PAUSE));
+            self.pause = (self.pause * 2).clamp(FIRST_PAUSE, MAX_PAUSE);
+            self.due = Some(now + self.pause);
         }
         self.failures = self.failures.saturating_add(1);
     }
@@ -53,8 +55,15 @@ pub(in crate::cli) async fn unless_stopped<T>(stop: impl Future<Output = CliErro
     }
 }
 
-/// Waits for a run of the command, and logs its failure. If `stop` resolves first, stops the command.
-pub(in crate::cli) async fn succeeds(mut running: Running, revision: u64, stop: impl Future<Output = CliError>) -> Result<bool, CliError> {
+/// Waits for a run of the command, and logs its failure, also that of its start. If `stop` resolves first, stops the command.
+pub(in crate::cli) async fn succeeds(
+    started: Result<Running, CliError>,
+    revision: u64,
+    stop: impl Future<Output = CliError>,
+) -> Result<bool, CliError> {
+    let Ok(mut running) = started.inspect_err(|error| warn(&error.to_string())) else {
+        return Ok(false);
+    };
     let ended = tokio::select! {
         ended = running.wait() => ended?,
         error = stop => {
@@ -66,4 +75,21 @@ pub(in crate::cli) async fn succeeds(mut running: Running, revision: u64, stop: 
     let Some(trouble) = ended.trouble() else { return Ok(true) };
     warn(&format!("the command {trouble} for revision {revision}"));
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_failure_after_the_pause_doubles_it() {
+        let mut retry = Retry::default();
+        for millis in [500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000] {
+            for rest in [Duration::ZERO, Duration::from_secs(3_600)] {
+                retry.due = Some(Instant::now() + rest);
+                retry.fail();
+                assert_eq!(retry.pause, Duration::from_millis(millis));
+            }
+        }
+    }
 }

@@ -9,7 +9,7 @@
 //! A version and its links are durable before the rename, and the rename before a version is removed. The directory therefore has a whole
 //! state after each crash.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
@@ -41,14 +41,6 @@ const EXIT_GRACE: Duration = Duration::from_millis(100);
 const MAX_FSYNCS: usize = 64;
 /// The removal of a version needs a file descriptor for each level.
 const MAX_DEPTH: usize = 64;
-/// Further skipped keys of one update are only counted.
-const MAX_WARNINGS: usize = 20;
-
-/// The files of one revision. They are not removed while a clone of the `Rc` exists.
-pub(super) struct Version {
-    pub(super) path: PathBuf,
-    pub(super) revision: u64,
-}
 
 pub(super) struct Volume {
     root: PathBuf,
@@ -56,11 +48,9 @@ pub(super) struct Volume {
     lock: File,
     prefix_len: usize,
     mode: u32,
-    current: Option<Rc<Version>>,
-    /// The hash of the keys and values that were published last.
-    hash: Option<blake3::Hash>,
+    current: Option<Rc<Path>>,
     /// Replaced versions, each with the time of its removal.
-    replaced: Vec<(Rc<Version>, Instant)>,
+    replaced: Vec<(Rc<Path>, Instant)>,
     skipped: HashSet<Vec<u8>>,
 }
 
@@ -112,55 +102,41 @@ impl Volume {
         }
         lock.sync_all()?;
         stale.iter().try_for_each(fs::remove_dir_all)?;
-        remove_dangling_links(&root, &BTreeSet::new())?;
+        remove_dangling_links(&root, &HashSet::new())?;
         Ok(Volume {
-            current: current
-                .map(|name| root.join(name))
-                .map(|path| Rc::new(Version { path, revision: 0 })),
+            current: current.map(|name| root.join(name).into()),
             root,
             lock,
             prefix_len,
             mode,
-            hash: None,
             replaced: Vec::new(),
             skipped: HashSet::new(),
         })
     }
 
-    /// Makes the files equal to `kvs`. Returns their version, if it is the first one or a file has changed.
-    pub(super) fn publish(&mut self, revision: u64, mut kvs: Vec<KeyValue>) -> io::Result<Option<Rc<Version>>> {
+    /// Makes the files equal to `kvs`, and returns their version. A version is not removed while a clone of its `Rc` exists.
+    pub(super) fn publish(&mut self, mut kvs: Vec<KeyValue>) -> io::Result<Rc<Path>> {
         // If two keys need one name, such as `a` and `a/b`, the older key keeps its file.
         kvs.sort_by_key(|kv| kv.create_revision);
-        let mut hasher = blake3::Hasher::new();
-        for part in kvs.iter().flat_map(|kv| [&kv.key, &kv.value]) {
-            hasher.update(&part.len().to_le_bytes()).update(part);
-        }
-        let hash = Some(hasher.finalize());
-        if hash == self.hash {
-            return Ok(None);
-        }
         // A new directory at this path can belong to another mirror.
         let (locked, found) = (self.lock.metadata()?, fs::metadata(&self.root)?);
         if (locked.dev(), locked.ino()) != (found.dev(), found.ino()) {
             return Err(io::Error::other("the directory was replaced: start the mirror again"));
         }
-        let updated = without_umask(|| self.update(revision, &kvs));
-        let no_names = BTreeSet::new();
-        let removed = remove_dangling_links(&self.root, updated.as_ref().map_or(&no_names, |(names, _)| names));
-        let (_, has_changed) = updated?;
-        removed?;
-        let is_first = std::mem::replace(&mut self.hash, hash).is_none();
-        Ok(self.current.clone().filter(|_| has_changed || is_first))
+        let updated = without_umask(|| self.update(&kvs));
+        let removed = remove_dangling_links(&self.root, updated.as_ref().map_or(&HashSet::new(), |(_, names)| names));
+        let (version, _) = updated?;
+        removed.map(|()| version)
     }
 
-    /// Returns the names in the root, and whether a file has changed.
-    fn update<'a>(&mut self, revision: u64, kvs: &'a [KeyValue]) -> io::Result<(BTreeSet<&'a str>, bool)> {
+    /// Returns the current version, and the names in the root.
+    fn update<'a>(&mut self, kvs: &'a [KeyValue]) -> io::Result<(Rc<Path>, HashSet<&'a str>)> {
         let permissions = Permissions::from_mode(directory_mode(self.mode));
         let staging = tempfile::Builder::new()
             .prefix(OWN)
             .permissions(permissions)
             .tempdir_in(&self.root)?;
-        let old = self.current.as_ref().map(|version| version.path.clone());
+        let old = self.current.clone();
         let mut draft = Draft {
             path: staging.path(),
             old: old.as_deref(),
@@ -168,14 +144,19 @@ impl Volume {
             directories: HashSet::new(),
             written: Vec::new(),
         };
-        let (mut names, mut skipped) = (BTreeSet::new(), Vec::new());
+        let (mut names, mut skipped) = (HashSet::new(), HashSet::new());
         for kv in kvs {
             match draft.add(kv.key.get(self.prefix_len..).unwrap_or_default(), &kv.value)? {
                 Ok(name) => drop(names.insert(name.split_once('/').map_or(name, |(first, _)| first))),
-                Err(why) => skipped.push((&kv.key[..], why)),
+                Err(why) => {
+                    if !self.skipped.contains(&kv.key) {
+                        warn(&format!("warning: the key {} is skipped: {why}", argument(&kv.key)));
+                    }
+                    skipped.insert(kv.key.clone());
+                }
             }
         }
-        self.log_skipped(&skipped);
+        self.skipped = skipped;
         // A link dangles until the rename, so a new file appears together with the other changes.
         for name in &names {
             match symlink(Path::new(DATA).join(name), self.root.join(name)) {
@@ -185,13 +166,13 @@ impl Volume {
             }
         }
         let (old_mode, new_mode) = (old.as_deref().and_then(mode_of), directory_mode(self.mode));
-        let entries = kvs.len() - skipped.len() + draft.directories.len();
-        let is_equal = |old: &&PathBuf| draft.written.is_empty() && old_mode == Some(new_mode) && count_below(old).ok() == Some(entries);
-        if let Some(path) = old.as_ref().filter(is_equal).cloned() {
-            if self.hash.is_none() {
-                self.current = Some(Rc::new(Version { path, revision }));
-            }
-            return Ok((names, false));
+        let entries = kvs.len() - self.skipped.len() + draft.directories.len();
+        if let Some(old) = &old
+            && draft.written.is_empty()
+            && old_mode == Some(new_mode)
+            && count_below(old).ok() == Some(entries)
+        {
+            return Ok((old.clone(), names));
         }
         // A root that has the permissions of an earlier `--mode` follows the new one. The root of another owner is unchanged.
         if old_mode != Some(new_mode) && old_mode == mode_of(&self.root) {
@@ -205,24 +186,12 @@ impl Volume {
         symlink(staging.path().file_name().unwrap_or_default(), &next)?;
         self.lock.sync_all()?;
         fs::rename(next, self.root.join(DATA))?;
-        let path = staging.keep();
+        let version = Rc::<Path>::from(staging.keep());
         // The state of the disk is unknown after this failure, so it must not pass for a full disk, which is retried.
         self.lock.sync_all().map_err(io::Error::other)?;
-        let old = self.current.replace(Rc::new(Version { path, revision }));
+        self.current = Some(version.clone());
         self.replaced.extend(old.map(|old| (old, Instant::now() + GRACE)));
-        Ok((names, true))
-    }
-
-    /// Warns once of each key that has no file.
-    fn log_skipped(&mut self, skipped: &[(&[u8], String)]) {
-        let mut new = skipped.iter().filter(|(key, _)| !self.skipped.contains(*key));
-        for (key, why) in new.by_ref().take(MAX_WARNINGS) {
-            warn(&format!("warning: the key {} is skipped: {why}", argument(key)));
-        }
-        if let more @ 1.. = new.count() {
-            warn(&format!("warning: {more} further keys are skipped"));
-        }
-        self.skipped = skipped.iter().map(|(key, _)| key.to_vec()).collect();
+        Ok((version, names))
     }
 
     /// Removes each replaced version at its time. Cancel safe.
@@ -254,20 +223,21 @@ impl Volume {
     }
 }
 
-fn remove(version: &Version) {
-    match fs::remove_dir_all(&version.path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => warn(&format!("warning: cannot remove {}: {error}", version.path.display())),
+fn remove(version: &Path) {
+    match fs::remove_dir_all(version) {
+        Err(error) if error.kind() != ErrorKind::NotFound => warn(&format!("warning: cannot remove {}: {error}", version.display())),
         Ok(()) | Err(_) => {}
     }
 }
 
-/// Returns whether `name` is a link into `..data`.
+/// Returns whether `name` is a link to the same name in `..data`. Some file systems ignore the case.
 fn is_link(root: &Path, name: &OsStr) -> bool {
-    fs::read_link(root.join(name)).is_ok_and(|target| target.parent() == Some(Path::new(DATA)))
+    let folded = |path: PathBuf| path.to_string_lossy().to_lowercase();
+    fs::read_link(root.join(name)).is_ok_and(|target| folded(target) == folded(Path::new(DATA).join(name)))
 }
 
 /// Does not check the links in `valid`.
-fn remove_dangling_links(root: &Path, valid: &BTreeSet<&str>) -> io::Result<()> {
+fn remove_dangling_links(root: &Path, valid: &HashSet<&str>) -> io::Result<()> {
     for entry in fs::read_dir(root)? {
         let name = entry?.file_name();
         if !name.to_str().is_some_and(|name| valid.contains(name)) && is_link(root, &name) && !root.join(&name).try_exists()? {
@@ -284,13 +254,8 @@ fn mode_of(path: &Path) -> Option<u32> {
 fn count_below(directory: &Path) -> io::Result<usize> {
     fs::read_dir(directory)?.try_fold(0, |count, entry| {
         let entry = entry?;
-        Ok(count
-            + 1
-            + if entry.file_type()?.is_dir() {
-                count_below(&entry.path())?
-            } else {
-                0
-            })
+        let below = entry.file_type()?.is_dir().then(|| count_below(&entry.path()));
+        Ok(count + 1 + below.unwrap_or(Ok(0))?)
     })
 }
 
@@ -343,13 +308,9 @@ impl Draft<'_> {
             let is_similar = |old: fs::Metadata| old.is_file() && old.len() == value.len() as u64 && old.mode() & 0o7777 == self.mode;
             fs::symlink_metadata(old).is_ok_and(is_similar) && fs::read(old).is_ok_and(|old| old == value)
         };
+        let old = self.old.map(|old| old.join(name)).filter(is_equal);
         // Some file systems have no hard links.
-        if self
-            .old
-            .map(|old| old.join(name))
-            .filter(is_equal)
-            .is_some_and(|old| fs::hard_link(old, &path).is_ok())
-        {
+        if old.is_some_and(|old| fs::hard_link(old, &path).is_ok()) {
             return Ok(());
         }
         let mut file = OpenOptions::new().write(true).create_new(true).mode(self.mode).open(&path)?;

@@ -18,6 +18,7 @@ use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, prefix, warn_of_wildcard};
 use crate::cli::io::output;
+use crate::cli::io::process::Running;
 
 /// `metcd watch`
 #[derive(Debug, Args)]
@@ -77,6 +78,11 @@ impl WatchArgs {
     /// Returns whether the watch starts child processes, which must not outlive it.
     pub(crate) fn runs_a_command(&self) -> bool {
         !self.command.is_empty()
+    }
+
+    /// Returns the outer error if a failed start ends the watch. Before the first successful run, the cause is probably a typo.
+    fn check_start(&self, started: Result<Running, CliError>, done: u64) -> Result<Result<Running, CliError>, CliError> {
+        if self.initial && done > 0 { Ok(started) } else { started.map(Ok) }
     }
 }
 

@@ -57,6 +57,17 @@ fn a_failed_run_is_logged_and_repeated_with_a_growing_pause() {
 }
 
 #[test]
+fn a_command_that_cannot_start_is_a_failed_run() {
+    let (server, host) = (Server::start(), Host::new());
+    let _mirror = host.start(&server, &["--", "./sh", "-c", "cat live/a >seen"]);
+    host.logs("cannot run ./sh");
+    deploy(&server, [("a", "1")]);
+    host.reaches(&[("a", "1")]);
+    std::os::unix::fs::symlink("/bin/sh", host.path("sh")).unwrap();
+    host.has("seen", "1");
+}
+
+#[test]
 fn once_exits_after_a_successful_run_or_three_failures() {
     let (server, host) = (Server::start(), Host::new());
     deploy(&server, [("a", "1")]);

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use metcd_harness::{SmallDisk, assert_contains, metcd_path, not_tested, program};
 
@@ -49,7 +50,13 @@ fn a_reader_of_a_version_sees_no_mixture() {
             is_done.store(true, Ordering::Relaxed);
         });
         until("the last deployment arrives", || {
-            let files = files_of(&host.path("live/..data").canonicalize().unwrap()).unwrap();
+            let begun = Instant::now();
+            let files = host.path("live/..data").canonicalize().and_then(|version| files_of(&version));
+            // A slow reader can outlast its version.
+            if begun.elapsed() >= Duration::from_secs(2) {
+                return false;
+            }
+            let files = files.unwrap();
             let values = BTreeSet::from_iter(files.values());
             assert_eq!((files.len(), values.len()), (100, 1), "{values:?}");
             is_done.load(Ordering::Relaxed) && files["0/0"] == "20"
@@ -142,6 +149,26 @@ fn a_key_without_a_safe_name_is_skipped_with_one_warning() {
 }
 
 #[test]
+fn a_running_and_a_new_mirror_resolve_a_conflict_of_names_alike() {
+    let (server, host) = (Server::start(), Host::new());
+    let _mirror = host.start(&server, &[]);
+    let both_reach = |files: &[(&str, &str)]| {
+        host.reaches(files);
+        let new = Host::new();
+        new.once(&server, &[]).reports(0, &["is skipped"]);
+        new.reaches(files);
+    };
+    deploy(&server, [("a/b", "1")]);
+    deploy(&server, [("a", "1")]);
+    deploy(&server, [("a/b", "2")]);
+    both_reach(&[("a/b", "2")]);
+    server.ok(&["del", "app/a/b"]);
+    deploy(&server, [("a/b", "3")]);
+    deploy(&server, [("a", "2")]);
+    both_reach(&[("a", "2")]);
+}
+
+#[test]
 fn foreign_files_and_a_second_mirror_are_rejected() {
     let server = Server::start();
     deploy(&server, [("a", "1")]);
@@ -151,6 +178,7 @@ fn foreign_files_and_a_second_mirror_are_rejected() {
         "mkdir ..data",
         "ln -s .. ..data",
         "ln -s ../a a",
+        "ln -s ..data/b a",
         "mkdir ..2027; ln -s ..2027 ..data",
     ] {
         let host = Host::new();

@@ -45,8 +45,18 @@ fn a_mirror_waits_for_the_cluster_and_handles_a_compaction_a_restore_and_a_new_c
     host.reaches(&[("a", "1"), ("b", "1")]);
 
     server.kill();
-    deploy(&start("new"), [("c", "1")]);
-    let _server = start("new");
+    let mut server = start("empty");
+    host.reaches(&[]);
+    deploy(&server, [("d", "1")]);
+    host.reaches(&[("d", "1")]);
+
+    // Only its ID shows that a cluster with a higher revision is new.
+    mirror.pause();
+    server.kill();
+    let server = start("new");
+    deploy(&server, [("c", "1")]);
+    server.ok(&["put", "other", ""]);
+    mirror.signal("CONT");
     host.reaches(&[("c", "1")]);
 }
 

@@ -86,6 +86,28 @@ fn a_rejected_event_blocks_neither_other_keys_nor_its_correction() {
 }
 
 #[test]
+fn a_command_that_cannot_start_ends_the_watch_only_before_its_first_run() {
+    for flags in [&["--initial"][..], &["--initial", "--batch"]] {
+        let (server, host) = (Server::start(), Host::new());
+        let start = || {
+            let script = ["--", "./sh", "-c", "echo $METCD_REVISION >>runs"];
+            host.spawn(server.command().args(["watch", "--prefix", "app/"]).args(flags).args(script))
+        };
+        let install = || std::os::unix::fs::symlink("/bin/sh", host.path("sh")).unwrap();
+        deploy(&server, [("a", "1")]);
+        assert_eq!(start().end().code(), Some(1));
+        install();
+        let _watch = start();
+        host.has("runs", "2\n");
+        std::fs::remove_file(host.path("sh")).unwrap();
+        deploy(&server, [("a", "2")]);
+        host.logs("cannot run ./sh");
+        install();
+        host.has("runs", "2\n3\n");
+    }
+}
+
+#[test]
 fn without_initial_a_failed_run_is_not_repeated() {
     let (server, host) = (Server::start(), Host::new());
     deploy(&server, [("a", "bad")]);

@@ -94,7 +94,8 @@ pub(super) async fn run(args: &WatchArgs, changes: Changes, mut stop: impl Futur
                 None => {}
             }
             let begun = Instant::now();
-            while batch.is_open() && begun.elapsed() < MAX_DELAY && timeout(QUIET, batch.add(&mut changes)).await.is_ok() {}
+            // The time is checked last, because a state that lacks the listed keys would be wrong.
+            while batch.is_open() && timeout(QUIET, batch.add(&mut changes)).await.is_ok() && begun.elapsed() < MAX_DELAY {}
         };
         unless_stopped(&mut stop, collect).await?;
         input.append(&mut batch.lines);
@@ -106,12 +107,12 @@ pub(super) async fn run(args: &WatchArgs, changes: Changes, mut stop: impl Futur
         if is_state || retry.as_ref().is_some_and(Retry::is_persistent) {
             keep_newest(&mut input, is_state);
         }
-        let running = spawn(&args.command, |child| {
+        let started = spawn(&args.command, |child| {
             child.env("METCD_EVENT", if is_state { "state" } else { "change" });
             child.env("METCD_REVISION", batch.revision.to_string()).stdin(Stdio::piped());
         });
-        let running = running?.feed(Vec::from_iter(input.iter().map(|line| &line.json[..])).concat());
-        let mut ended = pin!(succeeds(running, batch.revision, &mut stop));
+        let started = started.map(|running| running.feed(Vec::from_iter(input.iter().map(|line| &line.json[..])).concat()));
+        let mut ended = pin!(succeeds(args.check_start(started, done)?, batch.revision, &mut stop));
         // The watch continues during the run, so that a slow command does not fall behind a compaction.
         let is_success = loop {
             tokio::select! {

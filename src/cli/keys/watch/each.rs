@@ -34,7 +34,8 @@ pub(super) async fn run(args: &WatchArgs, changes: Changes, mut stop: impl Futur
             return verdict(failed, done, "changes");
         };
         waiting.retain(|(_, older)| older.kv.key != event.kv.key);
-        let is_success = succeeds(start(&args.command, revision, &event)?, revision, &mut stop).await?;
+        let started = args.check_start(start(&args.command, revision, &event), done)?;
+        let is_success = succeeds(started, revision, &mut stop).await?;
         if is_success || !args.initial {
             done += 1;
             failed += u64::from(!is_success);

@@ -67,5 +67,11 @@ export const mayWrite = path => writes((prefix, key) => key === path || (prefix 
 export const mayWriteAll = path => writes(prefix => prefix !== undefined && path.startsWith(prefix));
 export const mayWriteIn = path => mayWriteAll(path) || writes((prefix, key) => (prefix ?? key ?? '').startsWith(path));
 export const mayList = prefix => (me.isAnonymous && prefix !== '') || me.prefixes.some(granted => prefix.startsWith(granted));
+/** Returns the readable key ranges as queries. Unlike `me.keys`, they include deleted keys. They can overlap. */
+export function readableRanges() {
+  if (mayList('')) return ['prefix='];
+  const queryOf = permission => ['key', 'prefix', 'start', 'end'].filter(name => pathIn(permission, name)).map(name => `${name}=${pathIn(permission, name)}`).join('&');
+  return me.permissions.filter(({ access }) => access !== 'write').map(permission => queryOf(permission) || 'prefix=');
+}
 /** Returns the readable parts of a prefix. */
 export const prefixesIn = prefix => (mayList(prefix) ? [prefix] : me.prefixes.filter(granted => granted.startsWith(prefix)));

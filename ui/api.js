@@ -15,6 +15,10 @@ export class Problem extends Error {
   }
 }
 
+/** Returns the message of an error. The server words a compacted revision for clients of the API, and its response to a HEAD has no text. */
+export const reasonOf = problem => (problem.status === 410
+  ? 'The history no longer has this revision. Use a backup, with “metcd snapshot restore” or “metcd backup restore”.' : problem.message);
+
 /** @typedef {{headers?: any, body?: any, signal?: AbortSignal, timeout?: number, waiting?: Function, id?: string, token?: string}} Options */
 
 /** State of the connected member. `stale.revision` is 0 if it is unknown. `oldest` is the lowest revision that was read. Only `live.js` and this module modify it. */
@@ -97,7 +101,7 @@ async function send(method, path, options = /** @type {Options} */ ({})) {
   if (login?.aborted) throw new Problem(401, { code: 'unauthenticated', detail: 'Your login was no longer valid.' });
   // A browser would resolve these names to other routes.
   const dots = /^[^?]*\/(\.\.?)(\?|$)/.exec(path)?.[1];
-  if (dots) throw new Problem(0, { detail: `A browser cannot request the name “${dots}”. Use the command line.` });
+  if (dots) throw new Problem(0, { code: 'invalid_key', detail: `A browser cannot request the name “${dots}”. Use the command line.` });
   const late = new AbortController();
   const timer = setTimeout(() => late.abort(), timeout);
   const stop = AbortSignal.any([late.signal, signal, login].filter(Boolean));
@@ -124,6 +128,8 @@ async function send(method, path, options = /** @type {Options} */ ({})) {
     if (token === session.get(TOKEN)) unauthenticated();
     // The user has logged in while the request was in flight. Writes are not repeated, because they were anonymous.
     else if (method === 'GET' && !signal?.aborted) return send(method, path, options);
+    // The server's advice is for clients of the API.
+    if (!token) problem.detail = 'This request needs a login.';
   }
   throw new Problem(response.status, problem);
 }

@@ -1,13 +1,14 @@
 // Entry point: routing, page header and keyboard shortcuts.
 //
 // A view is a function of the URL fragment. It returns `node` and `title`, and optionally `path` (its key), `changed(keys)`, `dirty()`, `save()`
-// `refresh()` and `close()`.
+// `refresh()` and `close()`. It reads its data through the loaders of `current.js`.
 
 import { hasRole, loadAccount, mayList, me } from './account.js';
 import { connection, onSlow, onUnauthenticated, loggedIn, storeLogin } from './api.js';
 import { backupFails } from './backup.js';
 import { bytesOf, duration, number, pathOf, visible } from './bytes.js';
 import { cluster } from './cluster.js';
+import { freshness, resetLoaders } from './current.js';
 import { isDeleting } from './deletion.js';
 import { announce, ask, button, fill, h, link, root, storage, notify } from './dom.js';
 import { edit } from './edit.js';
@@ -19,8 +20,9 @@ import { leases } from './leases.js';
 import * as live from './live.js';
 import { locks } from './locks.js';
 import { lostMembers, unreachable } from './quorum.js';
+import { revisionView } from './revision.js';
 import { roles } from './roles.js';
-import { closeInvalidLogin, logOut, setUrl, takeNotice } from './session.js';
+import { closeInvalidLogin, logOut, logOutTo, reloadView, setUrl, takeNotice } from './session.js';
 import { showLogin } from './signin.js';
 import { tokens } from './tokens.js';
 import { focused, reset, reveal, tree } from './tree.js';
@@ -33,6 +35,7 @@ const home = () => me.prefixes[0] ?? '';
 const hasOneRange = () => me.prefixes.length === 1 && me.keys.length === 0;
 const views = {
   keys: () => folder(home()), folder, value, edit, new: (path, query) => edit(path, query, true), history: versions, find, locks, leases, users, roles, tokens, cluster,
+  revision: revisionView,
   usage: path => {
     const prefix = path || (hasOneRange() ? home() : '');
     return mayList(prefix) ? usage(prefix) : restricted(path, 'usage');
@@ -41,7 +44,7 @@ const views = {
 /** The tab of each view that has no key tree. */
 const tabOf = { find: 'keys', locks: 'locks', leases: 'leases', usage: 'usage', users: 'users', roles: 'users', tokens: 'users', cluster: 'cluster' };
 /** Target view of the Escape key. */
-const above = { edit: 'value', new: 'keys', history: 'value', value: 'keys', folder: 'keys', find: 'keys', locks: 'keys', leases: 'keys', usage: 'keys' };
+const above = { edit: 'value', new: 'keys', history: 'value', value: 'keys', folder: 'keys', revision: 'keys', find: 'keys', locks: 'keys', leases: 'keys', usage: 'keys' };
 
 const { now } = live;
 const main = h('main', { id: 'main' });
@@ -93,8 +96,9 @@ async function navigate(event = /** @type {HashChangeEvent} */ (undefined)) {
   if (tabOf[name] === 'users' && !hasRole('root')) name = 'tokens';
   document.body.dataset.view = name;
   document.body.classList.toggle('wide', name in tabOf || needsLogin());
+  resetLoaders();
   view = needsLogin() ? loginView() : views[name](path, new URLSearchParams(query));
-  fill(main, view.node);
+  fill(main, freshness, view.node);
   document.title = `${view.title} – metcd`;
   for (const tab of nav.children) {
     if (tab.hash === `#/${tabOf[name] ?? 'keys'}`) tab.setAttribute('aria-current', 'page');
@@ -103,7 +107,9 @@ async function navigate(event = /** @type {HashChangeEvent} */ (undefined)) {
   if (now.status) showState();
   reveal(view.path ?? '');
   main.scrollTop = 0;
-  if (!hadFocus || !tree.checkVisibility()) main.querySelector('h1')?.focus();
+  // On a phone, the window scrolls.
+  scrollTo(0, 0);
+  if (!hadFocus || !tree.checkVisibility()) main.querySelector('h1')?.focus({ preventScroll: true });
 }
 
 const needsLogin = () => me.problem?.status === 401;
@@ -113,20 +119,32 @@ const loginView = () => ({ title: 'Log in', node: [h('h1', { tabindex: '-1' }, '
 /** Why the previous login of this tab was closed. */
 let notice = takeNotice();
 
-/** Opens the login dialog over a page without a login, which keeps its view. */
+/** Opens the login dialog over a page without a login. The page keeps its view, unless it has data from before authentication was enabled. */
 function logIn() {
+  const wasUnrestricted = hasAccount && me.user === null && !needsLogin();
+  const loss = wasUnrestricted && view?.dirty?.() && 'Authentication was enabled. A login discards your unsaved edit. To copy the edit first, cancel this dialog.';
   showLogin(login => {
     storeLogin(login);
-    restart();
-  }, notice);
+    if (wasUnrestricted) reloadView();
+    else restart();
+  }, loss || notice);
   notice = undefined;
 }
 
 const hasUnfinishedWork = () => view?.dirty?.() || isDeleting();
 
-async function confirmLogout() {
+/** @param {() => any} leave */
+async function confirmLogout(leave) {
   const body = h('p', {}, isDeleting() ? 'A deletion or an Undo is in progress, and will stay incomplete.' : 'Unsaved changes will be lost.');
-  if (!hasUnfinishedWork() || await ask({ title: 'Log out?', body, yes: 'Log out', no: 'Stay', danger: true })) logOut();
+  if (!hasUnfinishedWork() || await ask({ title: 'Log out?', body, yes: 'Log out', no: 'Stay', danger: true })) leave();
+}
+
+/** A link to another origin logs out, because a logout there cannot reach the login of this origin. A new tab leaves this page open. */
+function followLink(event) {
+  const { origin, href } = event.target.closest('a[href]') ?? location;
+  if (origin === location.origin || !loggedIn() || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
+  event.preventDefault();
+  confirmLogout(() => logOutTo(href));
 }
 
 function resume() {
@@ -152,7 +170,7 @@ const restart = live.serialized(async () => {
   if (notice) notify(notice);
   notice = undefined;
   fill(account, me.user !== null && h('span', { class: 'key', title: me.user }, visible(me.user)),
-    needsLogin() || me.isAnonymous ? loginButton() : loggedIn() && button('Log out', confirmLogout, { class: 'quiet' }));
+    needsLogin() || me.isAnonymous ? loginButton() : loggedIn() && button('Log out', () => confirmLogout(logOut), { class: 'quiet' }));
   leasesTab.hidden = !hasRole('root');
   // Request the tree before the layout, because it determines the load time.
   reset(needsLogin() ? { prefixes: [], keys: [] } : me);
@@ -256,6 +274,9 @@ root.prepend(
 
 addEventListener('hashchange', navigate);
 addEventListener('keydown', keyDown);
+root.addEventListener('click', followLink);
+// The folder view uses the delimiter of the tree.
+tree.addEventListener('change', () => view?.changed?.());
 addEventListener('beforeunload', event => hasUnfinishedWork() && event.preventDefault());
 onUnauthenticated(requireLogin);
 onSlow(problem => notify(`${problem.message} Retrying…`));

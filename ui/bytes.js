@@ -39,15 +39,36 @@ export function decode(bytes) {
   }
 }
 
+/** @param {string} char */
+function symbolOf(char) {
+  const code = char.codePointAt(0) ?? 0;
+  return code < 0x20 ? String.fromCharCode(0x2400 + code) : `\\u{${code.toString(16)}}`;
+}
+
+/** Control characters and other invisible characters, except the space, and U+200C and U+200D, which scripts and emoji need. */
+const INVISIBLE = /(?![ \u200c\u200d])[\p{Cc}\p{Cf}\p{Z}]/gu;
+
 /**
- * Formats a name for display. Control characters appear as symbols, and other invisible characters as `\u{a0}`, except U+200C and
- * U+200D, which scripts and emoji need. A space appears as `␣` unless it is a single space between words.
+ * Formats a name for display. Invisible characters appear as symbols, or as codes such as `\u{a0}`. A space appears as `␣` unless it is
+ * a single space between words.
  * @param {string} text
  */
-export const visible = text => text
-  .replace(/[\0-\x1f]/g, control => String.fromCharCode(0x2400 + control.charCodeAt(0)))
-  .replace(/(?![ \u200c\u200d])[\p{Cc}\p{Cf}\p{Z}]/gu, hidden => `\\u{${hidden.codePointAt(0).toString(16)}}`)
-  .replace(/(?<![^ /]) | (?![^ /])/g, '␣');
+export const visible = text => text.replace(INVISIBLE, symbolOf).replace(/(?<![^ /]) | (?![^ /])/g, '␣');
+
+/**
+ * Formats a line of a diff like a name, but keeps its indentation and marks only its trailing spaces.
+ * @param {string} line
+ */
+export function visibleLine(line) {
+  const end = line.trimEnd().length;
+  return (line.slice(0, end) + line.slice(end).replaceAll(' ', '␣')).replace(INVISIBLE, char => symbolOf(char) + (char === '\t' ? char : ''));
+}
+
+/**
+ * Formats a value for display. Control characters appear as symbols, except tabs and line endings.
+ * @param {string} text
+ */
+export const visibleText = text => text.replace(/(?![\t\n]|\r\n)\p{Cc}/gu, symbolOf);
 
 /** Whether an input is a name or its display. A keyboard produces only one Unicode form of an accent. */
 export const confirms = (input, name) => visible(input).normalize() === visible(name).normalize();

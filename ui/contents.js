@@ -2,17 +2,15 @@
 //
 // A list with values can have 16 MiB. The names are therefore listed first, and only small values that have changed are downloaded.
 
-import { get, readLocal } from './api.js';
-import { decode, keyOf, nameIn, size, urlOf } from './bytes.js';
+import { get } from './api.js';
+import { decode, keyOf, nameIn, size } from './bytes.js';
+import { loader, readEach } from './current.js';
 import { button, fill, h, link } from './dom.js';
-import { serialized } from './live.js';
+import { previewText, readValue } from './kv.js';
+import { folderDelimiter } from './tree.js';
 
 const PAGE = 50;
 const MAX_ROWS = 500;
-const MAX_VALUE_BYTES = 64 << 10;
-const PREVIEW_LENGTH = 120;
-/** Without TLS, a browser opens six connections. The watch, the status and the lists need the rest. */
-const PARALLEL_READS = 3;
 
 const note = text => h('i', { class: 'quiet' }, text);
 
@@ -22,18 +20,14 @@ export function contents(prefix, counted) {
   const table = h('table', { class: 'contents', 'aria-label': 'Contents', hidden: true },
     h('thead', {}, h('tr', {}, ['Name', 'Value'].map(title => h('th', { scope: 'col' }, title)))), body);
   const more = button(`Show ${PAGE} more`, showMore, { hidden: true });
-  const footer = h('p', {}, note('Loading…'));
+  const footer = h('p', {}, h('i', { class: 'quiet loading' }, 'Loading…'));
   let rows = new Map();
   let limit = PAGE;
 
   /** Lists from the first key, because a page token would fix the revision and expire at a compaction. */
-  const load = serialized(async () => {
-    try {
-      show(await get(`v1/kv?prefix=${prefix}&delimiter=/&keys_only=true&limit=${limit}`));
-      loadValues();
-    } catch (problem) {
-      fill(footer, h('span', { class: 'error' }, problem.message));
-    }
+  const load = loader(async () => {
+    show(await get(`v1/kv?prefix=${prefix}&delimiter=${folderDelimiter()}&keys_only=true&limit=${limit}`));
+    loadValues();
   });
 
   function showMore() {
@@ -57,12 +51,9 @@ export function contents(prefix, counted) {
     counted(page.count);
   }
 
-  const loadValues = serialized(() => {
-    const queue = [...rows.values()].filter(row => row.revision !== row.shownRevision);
-    return Promise.all(Array.from({ length: PARALLEL_READS }, async () => {
-      while (queue.length && table.isConnected) await loadValue(queue.shift());
-    }));
-  });
+  const loadValues = loader(closed => readEach([...rows.values()].filter(row => row.revision !== row.shownRevision), async row => {
+    if (!closed.aborted) await loadValue(row);
+  }), 'Some values are missing');
 
   return { node: [table, more, footer], load };
 }
@@ -74,25 +65,22 @@ function newRow(path, prefix, isFolder) {
   return { path, cell, node: h('tr', {}, h('th', { scope: 'row' }, link(name, `#/${isFolder ? 'folder' : 'value'}/${path}`, { class: 'key' })), cell) };
 }
 
-/** After a failure, the next update of the list retries. */
 async function loadValue(row) {
   const { path, cell, revision } = row;
   try {
     fill(cell, await previewOf(path, revision));
     row.shownRevision = revision;
-  } catch {
+  } catch (problem) {
     fill(cell, note('not loaded'));
+    // The next list omits a deleted key.
+    if (problem.status !== 404) throw problem;
   }
 }
 
 async function previewOf(path, revision) {
-  // Behind a load balancer, the responding member can lag behind the list.
-  const url = `${urlOf(path)}?raw=true&min_revision=${revision}`;
-  const length = Number((await readLocal('HEAD', url)).headers.get('Content-Length'));
-  if (length > MAX_VALUE_BYTES) return note(`large value, ${size(length)}`);
-  const bytes = await (await readLocal('GET', url)).arrayBuffer();
-  const text = decode(bytes)?.replace(/\s+/g, ' ');
-  if (text === undefined || /\p{Cc}/u.test(text)) return note(`binary, ${size(bytes.byteLength)}`);
-  if (text === '') return note('(empty)');
-  return h('span', { class: 'key' }, text.slice(0, PREVIEW_LENGTH), text.length > PREVIEW_LENGTH && '…');
+  const { length, bytes } = await readValue(path, `min_revision=${revision}`);
+  if (!bytes) return note(`large value, ${size(length)}`);
+  const text = decode(bytes);
+  if (text === undefined) return note(`binary, ${size(length)}`);
+  return text === '' ? note('(empty)') : h('span', { class: 'key' }, previewText(text));
 }

@@ -1,11 +1,11 @@
-// The deletion of a folder, and its Undo.
+// The deletion of a key or a folder, and its Undo.
 //
 // Undo follows the rules of `metcd restore`: it skips keys that had a lease, overwrites no concurrent write, checks the space before its
 // first write, names the keys that it skips, and can be repeated after an error.
 
-import { get } from './api.js';
+import { get, unchanged, write } from './api.js';
 import { pages, writeAll } from './batches.js';
-import { bytesOf, keyOf, number, plural, readable, sameBytes, valueOf } from './bytes.js';
+import { bytesOf, keyOf, number, plural, readable, sameBytes, urlOf, valueOf } from './bytes.js';
 import { ask, button, download, h, link, notify, report } from './dom.js';
 import { readKey } from './kv.js';
 import { checkSpace, restoreError } from './space.js';
@@ -23,7 +23,8 @@ const MAX_COPY_LENGTH = 64 << 20;
  * @typedef {'deleted' | 'restored' | 'leased' | 'conflict' | 'too large'} KeyState
  *
  * @typedef {object} Deletion
- * @property {string} prefix
+ * @property {string} prefix The folder, or the key.
+ * @property {boolean} [isKey]
  * @property {number} revision A revision with the deleted values.
  * @property {Map<string, KeyState>} keys The keys that were deleted, or may have been.
  * @property {any[][]} [copy] All pages of the folder at `revision`.
@@ -47,6 +48,26 @@ function keepPageOpen(work) {
 }
 
 /**
+ * Deletes a key, unless it has changed since it was displayed.
+ * @param {string} key
+ * @param {{mod_revision: number, lease?: string}} kv The displayed version.
+ */
+export async function deleteKey(key, kv) {
+  const body = [h('p', { class: 'key' }, readable(key)), kv.lease && h('p', {}, 'Undo does not restore a key with a lease or a TTL. Its history can.')];
+  if (!await ask({ title: 'Delete this key?', body, yes: 'Delete', danger: true })) return;
+  /** @type {Deletion} */
+  const deletion = { prefix: key, isKey: true, revision: kv.mod_revision, keys: new Map([[key, 'deleted']]), copy: [[kv]] };
+  const action = writeButton('Undo', () => keepPageOpen(undo(deletion)));
+  try {
+    const { revision } = await write('DELETE', urlOf(key), { headers: unchanged(kv) });
+    notify(`Deleted ${readable(key)} at revision ${revision}.`, action);
+  } catch (problem) {
+    if (problem.unknown) notify(`The key may have been deleted: ${problem.message}`, action);
+    else notify(problem.status === 412 ? 'Not deleted: the key was modified concurrently. Review the new value and retry.' : `Not deleted: ${problem.message}`);
+  }
+}
+
+/**
  * Deletes the keys that were counted for the confirmation. Keys that were modified since then are kept.
  * @param {string} prefix
  */
@@ -61,6 +82,7 @@ export async function deleteFolder(prefix) {
     return;
   }
   const { count, revision } = counted;
+  if (count === 0) return notify(`Nothing to delete: ${readable(prefix)} has no keys.`);
   const body = [selection,
     h('p', {}, 'Keys that are modified in the meantime are kept. Undo does not restore keys with a lease or a TTL, such as locks and registrations.')];
   if (await ask({ title: `Delete ${plural(count, 'key')}?`, body, yes: 'Delete', typed: readable(prefix), danger: true })) {
@@ -151,7 +173,7 @@ async function undo(deletion) {
   report(`${title} ${progress}.`, [
     failure && [errorNote(failure, restoreError(failure)), h('p', {}, sourceOf(deletion))],
     SKIP_REASONS.map(([state, reason]) => skippedKeys(keysIn(deletion, state), reason)),
-    canRetry && commandNote(deletion),
+    canRetry && !deletion.isKey && commandNote(deletion),
   ], ...actions);
 }
 
@@ -179,9 +201,10 @@ async function* oldPages(deletion) {
  * @param {Deletion} deletion
  */
 async function plan(deletion) {
-  const { prefix, keys } = deletion;
+  const { prefix, isKey, keys } = deletion;
+  const range = isKey ? `start=${prefix}&end=${prefix}%00` : `prefix=${prefix}`;
   const currentRevisions = new Map();
-  for await (const kvs of pages(`prefix=${prefix}&keys_only=true`)) {
+  for await (const kvs of pages(`${range}&keys_only=true`)) {
     for (const kv of kvs) currentRevisions.set(keyOf(kv), kv.mod_revision);
   }
   const lengths = new Map();
@@ -262,8 +285,8 @@ function skippedKeys(keys, reason) {
 }
 
 /** @param {Deletion} deletion */
-function sourceOf({ prefix, revision }) {
-  return `The keys of ${readable(prefix)} existed at revision ${revision}.`;
+function sourceOf({ prefix, isKey, revision }) {
+  return `The ${isKey ? 'key' : 'keys of'} ${readable(prefix)} existed at revision ${revision}.`;
 }
 
 /** @param {Deletion} deletion */

@@ -1,6 +1,6 @@
 // DOM and browser helpers. All elements are created with `h`, so stored data is never parsed as HTML.
 
-import { confirms, visible } from './bytes.js';
+import { confirms, number, visible } from './bytes.js';
 
 const SVG = new Set(['svg', 'g', 'path', 'line', 'text', 'rect']);
 
@@ -73,6 +73,26 @@ export function table(label, columns) {
     for (const cell of body.querySelectorAll('td:not([colspan])')) cell.dataset.label = columns[cell.cellIndex];
   }
   return { node: h('div', { class: 'scroll', tabindex: '0', role: 'group', 'aria-label': label }, h('table', { class: 'stacks' }, head, body)), show };
+}
+
+/**
+ * Creates the controls of a list with `size` items per page. A click calls `turnTo(page)`.
+ * `show(items, page)` updates the controls, and returns the items of that page, or of the last page if the list has shrunk.
+ */
+export function pager(size, turnTo) {
+  let shown = 0;
+  const [previous, next] = [button('Previous page', () => turnTo(shown - 1)), button('Next page', () => turnTo(shown + 1))];
+  const position = h('span', { role: 'status' });
+  const node = h('div', { class: 'actions', hidden: true }, previous, next, position);
+  function show(items, page) {
+    const last = Math.max(0, Math.ceil(items.length / size) - 1);
+    shown = Math.min(page, last);
+    [node.hidden, previous.disabled, next.disabled] = [last === 0, shown === 0, shown === last];
+    const text = `${number(shown * size + 1)} to ${number(Math.min(items.length, (shown + 1) * size))} of ${number(items.length)}`;
+    if (position.textContent !== text) position.textContent = text;
+    return items.slice(shown * size, (shown + 1) * size);
+  }
+  return { node, show };
 }
 
 const notifications = h('div', { class: 'notifications' });

@@ -2,11 +2,12 @@
 
 import { mayWrite } from './account.js';
 import { get, unchanged, write } from './api.js';
-import { decode, readable, sameBytes, size, urlOf, valueOf } from './bytes.js';
+import { decode, readable, sameBytes, size, urlOf, valueOf, visibleText } from './bytes.js';
+import { loader } from './current.js';
 import { showDiff } from './diff.js';
 import { ask, button, copy, download, fill, h, link, notify } from './dom.js';
 import { Editor, NEVER } from './editor-state.js';
-import { comparableBytes, crumbs, pair, readKey } from './kv.js';
+import { comparableBytes, crumbs, readKey } from './kv.js';
 import { restoreError } from './space.js';
 
 /** @import { Expiry, Put, State, Value, Version } from './editor-state.js' */
@@ -27,7 +28,7 @@ export function edit(path, query, isNew) {
   const editor = new Editor(path, { read: readVersion, put: sender.put, confirmInvalidJson, changed: render });
 
   const field = { class: 'mono', autocomplete: 'off', spellcheck: 'false' };
-  const name = h('input', { ...field, required: true, oninput: () => editor.rename(name.value) });
+  const name = h('input', { ...field, required: true, oninput: () => editor.rename(name.value), onkeydown: enterValue });
   const area = h('textarea', { ...field, rows: '14', 'aria-label': 'Value', oninput: () => editor.type(area.value) });
   const file = h('input', { type: 'file', class: 'hidden', tabindex: '-1', 'aria-label': 'File to upload', onchange: upload });
   const save = h('button', { class: 'primary' }, 'Save');
@@ -57,13 +58,12 @@ export function edit(path, query, isNew) {
   /** @type {Partial<State>} The previous state. Unchanged parts stay in place, which preserves selections and clicks. */
   let rendered = {};
   let diffTimer;
+  let hasMissedChange = false;
 
   function render() {
     const { state } = editor;
-    if (state.phase === 'unavailable') {
-      form.replaceWith(h('p', { class: 'error' }, restoreError(state.failure)));
-      return;
-    }
+    form.hidden = state.phase === 'unavailable';
+    if (form.hidden) return;
     // Only typing puts a new value into the text area before it reaches the state.
     const isTyping = state.value !== rendered.value && state.value.text === area.value && state.phase === rendered.phase;
     setField(name, editor.name);
@@ -105,9 +105,19 @@ export function edit(path, query, isNew) {
     const error = editor.invalidJson();
     setText(syntax, error ? `Invalid JSON: ${error}` : '');
     const isUnchanged = base && sameBytes(value.bytes, base.bytes);
-    const note = h('p', { class: 'quiet' }, from ? 'This version equals the current value.' : 'No changes.');
+    const note = h('p', { class: 'quiet' }, isSource(editor.state) ? 'This version equals the current value.' : 'No changes.');
     fill(difference, h('h2', {}, 'Unsaved changes'), isUnchanged ? note : diff(base, value));
     conflict.render();
+  }
+
+  /**
+   * Enter would submit the form, and create the key with an empty value.
+   * @param {KeyboardEvent} event
+   */
+  function enterValue(event) {
+    if (event.key !== 'Enter' || event.ctrlKey || event.metaKey || event.isComposing) return;
+    event.preventDefault();
+    focusValue();
   }
 
   /** @param {SubmitEvent} event */
@@ -129,25 +139,36 @@ export function edit(path, query, isNew) {
     focusValue();
   }
 
-  async function start() {
-    render();
+  const start = loader(async () => {
     await (isNew ? editor.create() : editor.load(from, query.get('shown')));
+    if (editor.state.phase === 'unavailable') throw editor.state.failure;
     if (isNew) name.focus();
     else if (from) save.focus();
     else area.focus();
+    if (hasMissedChange) changed();
+  });
+
+  const retryCheck = loader(async () => {
+    const failure = await editor.keyChanged();
+    if (failure) throw failure;
+  }, 'A concurrent change may be missing');
+
+  /** The checks run in parallel, so that a slow response does not hide a later conflict. Only their retries use a loader. */
+  async function changed(keys) {
+    if (keys && !keys.has(editor.state.key)) return;
+    if (editor.state.phase === 'loading' || editor.state.phase === 'unavailable') hasMissedChange = true;
+    else if (await editor.keyChanged()) retryCheck();
   }
 
-  const started = start();
+  render();
+  start();
   return {
     title: isNew ? 'New key' : `Edit ${readable(path)}`,
     node: [isNew ? h('h1', { tabindex: '-1' }, 'New key') : crumbs(path), readOnlyNote, sourceNote, form],
     path,
     dirty: () => editor.isDirty,
     close: sender.stop,
-    async changed(keys) {
-      await started;
-      if (form.isConnected && (!keys || keys.has(editor.state.key))) await editor.keyChanged();
-    },
+    changed,
     save: () => form.requestSubmit(),
   };
 }
@@ -167,10 +188,11 @@ function setText(node, text) {
 /**
  * @param {{bytes: Uint8Array}} [before]
  * @param {{bytes: Uint8Array}} [after]
+ * @param {{bytes: Uint8Array}} [otherEdit] The other side of a conflict, so that both diffs have the lines of the merge.
  */
-function diff(before, after) {
-  const [older, newer] = pair(before && comparableBytes(before.bytes), after && comparableBytes(after.bytes));
-  return showDiff(older, newer);
+function diff(before, after, otherEdit) {
+  const [older, newer, other] = [before, after, otherEdit].map(value => value && comparableBytes(value.bytes));
+  return showDiff(older, newer, { other });
 }
 
 /** @param {State} state */
@@ -187,9 +209,14 @@ function statusText({ phase, value, unknownPut }) {
 }
 
 /** @param {State} state */
-function sourceText({ base, source }) {
+const isSource = ({ source, value }) => source !== undefined && sameBytes(value.bytes, source.bytes);
+
+/** @param {State} state */
+function sourceText(state) {
+  const { base, source } = state;
   if (!source) return '';
-  const text = `${base ? '' : 'The key was deleted. '}Save to restore the value of revision ${source.revision}.`;
+  const effect = isSource(state) ? `Save to restore the value of revision ${source.revision}.` : `The value below differs from revision ${source.revision}.`;
+  const text = `${base ? '' : 'The key was deleted. '}${effect}`;
   if (source.expiry.kind === 'never') return text;
   return `${text} That version had a lease or a TTL. If it is a lock or a registration, let its owner create it again. ` +
     'Otherwise select its expiry under “Expires”. The old lease may no longer exist.';
@@ -224,7 +251,7 @@ function replacedEdit(editor, value, restored) {
   const text = decode(value.bytes);
   return h('details', { class: 'notice' },
     h('summary', {}, value === editor.state.replaced.at(-1) ? 'Your original edit' : 'Your later edit'),
-    h('pre', { class: 'value', tabindex: '0' }, comparableBytes(value.bytes)),
+    h('pre', { class: 'value', tabindex: '0' }, visibleText(comparableBytes(value.bytes))),
     h('div', { class: 'actions' },
       text === undefined ? button('Download', () => download(value.bytes, 'value')) : button('Copy', () => copy(text, 'your text')),
       editButton('Restore my edit', () => {
@@ -291,12 +318,12 @@ function conflictSection(editor, resolved) {
       return;
     }
     const { theirs } = conflict;
-    const canMerge = editor.mergedText() !== undefined;
+    const { reason } = editor.merged();
     setText(title, conflictTitle(editor.state));
     setText(explanation, `Your edit is kept, but not saved yet.${base ? ` Changes since revision ${base.revision}:` : ''}`);
-    setText(advice, canMerge || !theirs ? '' : noMergeText(editor.state));
-    fill(columns, h('div', {}, h('h3', {}, 'Theirs'), diff(base, theirs)), h('div', {}, h('h3', {}, 'Yours'), diff(base, value)));
-    const offered = [canMerge && merge, keepMine, theirs && keepTheirs].filter(Boolean);
+    setText(advice, reason && theirs ? noMergeText(base, reason) : '');
+    fill(columns, h('div', {}, h('h3', {}, 'Theirs'), diff(base, theirs, value)), h('div', {}, h('h3', {}, 'Yours'), diff(base, value, theirs)));
+    const offered = [!reason && merge, keepMine, theirs && keepTheirs].filter(Boolean);
     for (const control of offered) control.disabled = !editor.acceptsInput;
     // Inserting a button again would cancel a click.
     if (offered.length !== actions.childElementCount) fill(actions, offered);
@@ -311,12 +338,13 @@ function conflictTitle({ base, conflict: { theirs } }) {
   return base ? `Conflict: the key was modified at revision ${theirs.revision}` : 'Conflict: the key already exists';
 }
 
-/** @param {State} state */
-function noMergeText({ base, value, conflict: { theirs } }) {
+/**
+ * @param {Version | undefined} base
+ * @param {string} reason
+ */
+function noMergeText(base, reason) {
   if (!base) return '“Keep mine” replaces the existing value.';
-  const isBinary = [base, value, theirs].some(({ bytes }) => decode(bytes) === undefined);
-  return `The edits cannot be merged, because ${isBinary ? 'a value is binary' : 'they change the same or adjacent lines'}. ` +
-    '“Keep mine” discards their change. After “Keep theirs”, you can copy from your edit.';
+  return `The edits cannot be merged, because ${reason}. “Keep mine” discards their change. After “Keep theirs”, you can copy from your edit.`;
 }
 
 /** Sends the writes of an editor. During retries, `node` has their cause and a button that stops them. */

@@ -115,12 +115,15 @@ export class Editor {
     return edited === undefined ? 'The value is binary' : jsonError(edited);
   }
 
-  /** Returns both sides of the conflict as one text, if they can be merged. */
-  mergedText() {
+  /**
+   * Returns both sides of the conflict as one text, or the reason why they cannot be merged.
+   * @returns {{text?: string, reason?: string}}
+   */
+  merged() {
     const { base, value, conflict } = this.state;
-    if (!base || !conflict?.theirs) return undefined;
+    if (!base || !conflict?.theirs) return { reason: 'the key was created or deleted' };
     const [original, mine, theirs] = [base.bytes, value.bytes, conflict.theirs.bytes].map(decode);
-    if (original === undefined || mine === undefined || theirs === undefined) return undefined;
+    if (original === undefined || mine === undefined || theirs === undefined) return { reason: 'a value is binary' };
     return merge(original, mine, theirs);
   }
 
@@ -130,7 +133,7 @@ export class Editor {
   }
 
   /**
-   * Starts with the current value of the key, or with its value at a revision.
+   * Starts with the current value of the key, or with its value at a revision. It can be repeated in the phase `unavailable`.
    * @param {string} [from]
    * @param {string} [shown] The revision that the user has seen. It is restored if the key was deleted since then.
    */
@@ -139,12 +142,12 @@ export class Editor {
       const base = await this.#environment.read(this.state.key);
       const revision = base ? from : from ?? shown;
       const source = revision ? await this.#environment.read(this.state.key, revision) : undefined;
-      if (revision && !source) throw new Error(`The key did not exist at revision ${revision}.`);
+      if (revision && !source) throw Object.assign(new Error(`The key did not exist at revision ${revision}.`), { status: 404 });
       let inheritedExpiry = base?.expiry ?? NEVER;
       // A deleted lock or registration has no safe default. It would be permanent, or last as long as the session of its former owner.
       if (!base && source && source.expiry.kind !== 'never') inheritedExpiry = { kind: 'unset', seconds: '', lease: source.expiry.lease };
       const value = valueOfBytes(source?.bytes ?? base?.bytes ?? EMPTY);
-      this.#start({ base, source, inheritedExpiry, value: { ...value, isUnedited: !source } });
+      this.#start({ base, source, inheritedExpiry, failure: undefined, value: { ...value, isUnedited: !source } });
     } catch (error) {
       this.#update({ phase: 'unavailable', failure: /** @type {Failure} */ (error) });
     }
@@ -198,12 +201,14 @@ export class Editor {
     }
   }
 
-  /** Handles the event that another client may have changed the key. */
+  /**
+   * Handles the event that another client may have changed the key. Returns the error of a failed read.
+   * @returns {Promise<Failure | undefined>}
+   */
   async keyChanged() {
     // During a save, the event can be that of the save.
-    if (this.state.phase === 'saving' || this.state.phase === 'saved') return;
-    // If the read fails, the precondition of the save still detects the conflict.
-    await this.#checkForConflict().catch(() => {});
+    if (this.state.phase === 'saving' || this.state.phase === 'saved') return undefined;
+    return this.#checkForConflict().then(() => undefined, failure => failure);
   }
 
   keepMine() {
@@ -220,9 +225,9 @@ export class Editor {
 
   merge() {
     if (!this.acceptsInput || !this.state.conflict) return;
-    const text = this.mergedText();
+    const { text, reason } = this.merged();
     if (text === undefined) {
-      this.#update({ warning: 'Not merged: both edits change the same or adjacent lines' });
+      this.#update({ warning: `The edits were not merged, because ${reason}` });
     } else if (text === decode(this.state.conflict.theirs?.bytes)) {
       this.keepTheirs();
     } else {

@@ -3,8 +3,10 @@
 import { prefixesIn, scopeNote } from './account.js';
 import { get, lines } from './api.js';
 import { bytesOf, decode, keyOf, number, plural, readable, typedPath } from './bytes.js';
+import { loader } from './current.js';
 import { announce, button, fill, h, link } from './dom.js';
 import { preview } from './kv.js';
+import { touches } from './live.js';
 
 const MAX_FOUND = 200;
 
@@ -15,27 +17,31 @@ export function find(path) {
   const found = h('ul', { class: 'found' });
   const progress = h('p', { class: 'small' });
   const values = h('input', { type: 'checkbox', checked: Boolean(history.state?.withValues), onchange: toggleValues });
+  const needle = folded(text);
   let scan;
+  /** The user has stopped the scan, so a change does not repeat it. */
+  let isStopped = false;
 
-  async function searchPrefix() {
-    try {
-      const pages = await Promise.all(prefixesIn(path).map(prefix => get(`v1/kv?prefix=${prefix}&keys_only=true&limit=20`)));
-      const [kvs, count] = [pages.flatMap(page => page.kvs), pages.reduce((sum, page) => sum + page.count, 0)];
-      fill(first, kvs.map(kv => row(kv)), count > kvs.length && h('li', {}, link(`All ${number(count)} keys`, `#/folder/${path}`)),
-        !kvs.length && h('li', { class: 'quiet' }, 'No matches. For a deleted key, see the ', link('history', `#/history/${path}`), '.'));
-    } catch (problem) {
-      fill(first, h('li', { class: 'error' }, problem.message));
-    }
-  }
+  const searchPrefix = loader(async () => {
+    const pages = await Promise.all(prefixesIn(path).map(prefix => get(`v1/kv?prefix=${prefix}&keys_only=true&limit=20`)));
+    const [kvs, count] = [pages.flatMap(page => page.kvs), pages.reduce((sum, page) => sum + page.count, 0)];
+    fill(first, kvs.map(kv => row(kv)), count > kvs.length && h('li', {}, link(`All ${number(count)} keys`, `#/folder/${path}`)),
+      !kvs.length && h('li', { class: 'quiet' }, 'No matches. For a deleted key, see the ', link('history', `#/history/${path}`), '.'));
+  });
 
-  async function search() {
-    scan?.abort();
+  const stop = button('Stop', () => {
+    isStopped = true;
+    scan.abort();
+  });
+
+  const search = loader(async closed => {
+    if (!text || isStopped) return;
     scan = new AbortController();
-    const { signal } = scan;
-    const stop = button('Stop', () => scan.abort());
+    const signal = AbortSignal.any([scan.signal, closed]);
     // Parse only lines that contain the JSON-escaped search text.
-    const needle = text.toLowerCase();
     const inJson = JSON.stringify(needle).slice(1, -1);
+    // An update keeps the previous results until its own results are complete.
+    const list = found.firstChild ? h('ul') : found;
     let [scanned, matches, last] = [0, 0, ''];
     let binary = 0;
     const omissions = () => [
@@ -44,17 +50,16 @@ export function find(path) {
     ];
     const report = (how, ...more) => fill(progress, `${how} ${number(scanned)} keys, ${number(matches)} found${last && `, up to “${last}”`}. `,
       omissions(), ...more);
-    fill(found);
     try {
       for await (const batch of readableKeys(values.checked, signal)) {
         for (const line of batch) {
           if (line.startsWith('{"end"')) last = '';
           else scanned++;
           if (line.includes('_base64":')) binary++;
-          if (!line.toLowerCase().includes(inJson)) continue;
+          if (!folded(line).includes(inJson)) continue;
           const kv = JSON.parse(line);
           if (kv.end || !isIn(kv, needle)) continue;
-          if (++matches <= MAX_FOUND) found.append(row(kv));
+          if (++matches <= MAX_FOUND) list.append(row(kv));
         }
         if (batch.length && !batch.at(-1).startsWith('{"end"')) last = readable(keyOf(JSON.parse(batch.at(-1))));
         report('Searching:', stop);
@@ -62,22 +67,32 @@ export function find(path) {
       }
       report('Searched all');
     } catch (problem) {
-      if (!signal.aborted) return fill(progress, h('span', { class: 'error' }, `The results are incomplete: ${problem.message}`));
-      if (signal === scan.signal) report('Stopped after');
+      fill(progress);
+      if (!signal.aborted) throw problem;
+      if (!isStopped && matches <= MAX_FOUND) return;
+      report('Stopped after', isStopped && 'These results are not updated.');
     }
-    announce(progress.textContent);
-  }
+    if (list === found) announce(progress.textContent);
+    else fill(found, [...list.children]);
+  }, 'The results are incomplete');
 
   /** The history entry stores the option, so that the button Back repeats the same search. */
   function toggleValues() {
     history.replaceState({ ...history.state, withValues: values.checked }, '');
-    search();
+    refresh();
   }
 
   function refresh() {
-    fill(first);
+    isStopped = false;
+    scan?.abort();
     searchPrefix();
-    if (text) search();
+    search();
+  }
+
+  function changed(keys) {
+    if (touches(keys, path)) searchPrefix();
+    const isAffected = ([key, what]) => values.checked || (what !== 'put' && isIn({ key: decode(bytesOf(key)) }, needle));
+    if (!isStopped && (!keys || [...keys].some(isAffected))) search.soon();
   }
 
   refresh();
@@ -87,7 +102,7 @@ export function find(path) {
       scopeNote('') && h('p', { class: 'notice' }, scopeNote('')),
       h('h2', {}, 'Prefix matches'), first, h('h2', {}, 'Substring matches'), h('label', { class: 'inline' }, values, ' Include values'), progress, found],
     refresh,
-    close: () => scan?.abort(),
+    changed,
   };
 }
 
@@ -98,11 +113,13 @@ async function* readableKeys(withValues, signal) {
       last = batch.at(-1) ?? last;
       yield batch;
     }
-    if (!last.startsWith('{"end"')) throw new Error('the response was aborted. Reload the page to retry.');
+    if (!last.startsWith('{"end"')) throw new Error('the response was aborted.');
   }
 }
 
-const isIn = (kv, needle) => (kv.key ?? '').toLowerCase().includes(needle) || (kv.value ?? '').toLowerCase().includes(needle);
+/** A search ignores the case, and the Unicode form of an accent. */
+const folded = text => text.toLowerCase().normalize();
+const isIn = (kv, needle) => folded(kv.key ?? '').includes(needle) || folded(kv.value ?? '').includes(needle);
 
 function row(kv) {
   const key = keyOf(kv);

@@ -4,10 +4,11 @@ import { mayList, mayWriteAll, mayWriteIn, me, prefixesIn, rangeNote } from './a
 import { get } from './api.js';
 import { keyOf, number, plural, readable } from './bytes.js';
 import { contents } from './contents.js';
+import { loader } from './current.js';
 import { deleteFolder } from './deletion.js';
 import { button, fill, h, link } from './dom.js';
 import { crumbs, compactionNote, when } from './kv.js';
-import { serialized } from './live.js';
+import { touches } from './live.js';
 import { isFolder } from './tree.js';
 import { writeButton } from './writable.js';
 
@@ -33,28 +34,25 @@ export function folder(path) {
   const list = contents(path, keys => fill(count, plural(keys, 'key'), !isFolder(path) && ' with this prefix, which is not a folder', keys > 0 && [' · ', link('Size', `#/usage/${path}`)], keys === 0 && !path && welcome()));
   const updates = h('div');
   const changes = h('ol', { class: 'changes' });
-  const more = h('div', {}, h('p', { class: 'quiet' }, 'Loading…'));
+  const more = h('div', {}, h('p', { class: 'quiet loading' }, 'Loading…'));
   /** Suspends live updates while older changes are displayed. */
   let isEarlier = false;
   /** The revision before which the list continues. */
   let end;
 
   async function read(before) {
-    try {
-      const { changes: found, next } = await get(`v1/changes?prefix=${path}&limit=${PAGE}&values=false${before ? `&before=${before}` : ''}`);
-      // A live update has replaced the list that this page would continue.
-      if (before && before !== end) return read(end);
-      end = next;
-      isEarlier = Boolean(before);
-      if (before) changes.append(...found.map(row));
-      else fill(changes, found.map(row));
-      fill(updates);
-      fill(more, next ? button(`Changes before revision ${number(next)}`, () => read(next)) : [changes.childElementCount === 0 && h('p', {}, 'The history has no changes here.'), compactionNote()]);
-    } catch (problem) {
-      fill(more, h('p', { class: 'error' }, problem.message));
-    }
+    const { changes: found, next } = await get(`v1/changes?prefix=${path}&limit=${PAGE}&values=false${before ? `&before=${before}` : ''}`);
+    // A live update has replaced the list that this page would continue.
+    if (before && before !== end) return read(end);
+    end = next;
+    isEarlier = Boolean(before);
+    if (before) changes.append(...found.map(row));
+    else fill(changes, found.map(row));
+    if (!before) fill(updates);
+    fill(more, next ? button(`Changes before revision ${number(next)}`, loadEarlier) : [changes.childElementCount === 0 && h('p', {}, 'The history has no changes here.'), compactionNote()]);
   }
-  const load = serialized(() => read());
+  const load = loader(() => read());
+  const loadEarlier = loader(() => read(end), 'Older changes are missing');
   const loadAll = () => Promise.all([list.load(), load()]);
 
   async function remove() {
@@ -71,7 +69,7 @@ export function folder(path) {
       list.node, h('h2', {}, 'Recent changes'), updates, changes, more],
     path,
     changed: keys => {
-      if (keys && ![...keys.keys()].some(key => key.startsWith(path))) return;
+      if (!touches(keys, path)) return;
       list.load();
       if (isEarlier) fill(updates, button('Load newer changes', load));
       else load();
@@ -85,7 +83,7 @@ function row(change) {
     return h('li', {}, event.type === 'delete' ? 'deleted ' : event.kv.version === 1 && 'new ', link(readable(key), `#/history/${key}`, { class: 'key' }));
   });
   const rest = change.events.length - shown.length;
-  return h('li', {}, h('div', { class: 'who' }, when(change)), h('ul', {}, shown, rest > 0 && h('li', {}, `and ${number(rest)} more`)));
+  return h('li', {}, h('div', { class: 'who' }, when(change)), h('ul', {}, shown, rest > 0 && h('li', {}, link(`and ${number(rest)} more`, `#/revision/${change.revision}`))));
 }
 
 function welcome() {

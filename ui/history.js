@@ -3,21 +3,27 @@
 import { mayWrite } from './account.js';
 import { get } from './api.js';
 import { readable } from './bytes.js';
+import { loader } from './current.js';
 import { button, fill, h, link } from './dom.js';
 import { briefDiff, showDiff } from './diff.js';
-import { comparable, crumbs, compactionNote, pair, preview, when } from './kv.js';
-import { serialized } from './live.js';
+import { comparable, crumbs, compactionNote, preview, when } from './kv.js';
 
 const PAGE = 25;
+/** Live updates extend a held list up to this length. */
+const MAX_HELD = 200;
+
+const textOf = change => (change?.event.type === 'put' ? comparable(change.event.kv) : undefined);
 
 /** `#/history/KEY` */
 export function history(path) {
   /** Newest first: {revision, time, user, event}. */
   let changes = [];
+  /** The last change of the key. A held list can lack it. */
+  let latest;
   /** Revisions that are compared. */
   let older;
   let newer;
-  /** Suspends live updates after the user selects versions or loads older versions. */
+  /** Live updates keep the listed versions after the user selects versions or loads older versions. */
   let isHeld = false;
   /** The revision before which the list continues. */
   let end;
@@ -27,33 +33,50 @@ export function history(path) {
   const difference = h('div');
 
   async function read(before) {
-    try {
-      const page = await get(`v1/changes?key=${path}&limit=${PAGE}${before ? `&before=${before}` : ''}`);
-      // A live update has replaced the list that this page would continue.
-      if (before && before !== end) return read(end);
-      end = page.next;
-      const found = page.changes.map(change => ({ ...change, event: change.events[0] }));
-      changes = before ? [...changes, ...found] : found;
-      if (!before) [newer, older] = [changes[0]?.revision, changes[1]?.revision];
-      isHeld = Boolean(before);
-      fill(updates);
-      show(page);
-    } catch (problem) {
-      fill(more, h('p', { class: 'error' }, problem.message));
-    }
+    const page = await get(`v1/changes?key=${path}&limit=${PAGE}${before ? `&before=${before}` : ''}`);
+    return { found: page.changes.map(change => ({ ...change, event: change.events[0] })), next: page.next };
   }
 
-  function show(page) {
+  const load = loader(async () => {
+    const { found, next } = await read();
+    [latest] = found;
+    if (isHeld) {
+      const known = found.findIndex(change => change.revision === changes[0].revision);
+      if (known >= 0 && changes.length < MAX_HELD) changes = [...found.slice(0, known), ...changes];
+    } else {
+      [changes, end] = [found, next];
+      [newer, older] = [changes[0]?.revision, changes[1]?.revision];
+    }
+    show();
+  });
+
+  const loadOlder = loader(async () => {
+    const before = end;
+    if (!before) return;
+    const { found, next } = await read(before);
+    // A live update has replaced the list that this page would continue.
+    if (before !== end) return void loadOlder();
+    [changes, end, isHeld] = [[...changes, ...found], next, true];
+    show();
+  }, 'Older versions are missing');
+
+  function release() {
+    isHeld = false;
+    return load();
+  }
+
+  function show() {
+    fill(updates, latest?.revision !== changes[0]?.revision && h('p', { class: 'notice' }, 'The key has changed since this list. ', button('Show newer versions', release)));
     fill(list, changes.length > 1 && h('li', { class: 'who' }, h('span', {}, 'from'), h('span', {}, 'to'), 'versions to compare'), changes.map(row));
-    if (page.next) fill(more, button('Older versions', () => read(page.next)));
+    if (end) fill(more, button('Older versions', loadOlder));
     else fill(more, changes.length === 0 && h('p', {}, 'The history has no versions of this key.'), compactionNote());
     compare();
   }
 
   function row(change, at) {
     const isDeleted = change.event.type === 'delete';
-    const isNow = at === 0;
-    const [value, before] = [textAt(change.revision), textAt(changes[at + 1]?.revision)];
+    const isNow = change.revision === latest?.revision;
+    const [value, before] = [textOf(change), textOf(changes[at + 1])];
     const choose = which => h('input', {
       type: 'radio', name: which, 'aria-label': `${which}: revision ${change.revision}`, checked: (which === 'before' ? older : newer) === change.revision,
       onchange: () => {
@@ -65,32 +88,23 @@ export function history(path) {
     });
     return h('li', {}, changes.length > 1 && [choose('before'), choose('after')],
       h('div', {}, h('div', { class: 'who' }, when(change), isNow && ' · current', ' · ', isDeleted ? 'deleted' : link('full value', `#/value/${path}${isNow ? '' : `?revision=${change.revision}`}`)),
-        before !== undefined && !isDeleted ? briefDiff(...pair(before, value)) : h('div', { class: 'mono preview' }, isDeleted ? '' : preview(change.event.kv) || '(empty)')),
-      !isDeleted && value !== textAt(changes[0].revision) && mayWrite(path) && link('Restore', `#/edit/${path}?from=${change.revision}`, { class: 'button' }));
+        before !== undefined && !isDeleted ? briefDiff(before, value) : h('div', { class: 'mono preview' }, isDeleted ? '' : preview(change.event.kv) || '(empty)')),
+      !isDeleted && value !== textOf(latest) && mayWrite(path) && link('Restore', `#/edit/${path}?from=${change.revision}`, { class: 'button' }));
   }
 
-  const at = revision => changes.find(change => change.revision === revision);
-  const textAt = revision => {
-    const event = at(revision)?.event;
-    return event?.type === 'put' ? comparable(event.kv) : undefined;
-  };
+  const textAt = revision => textOf(changes.find(change => change.revision === revision));
 
   function compare() {
     if (changes.length < 2) return fill(difference);
-    fill(difference, h('h2', {}, `From revision ${older} to ${newer}`), showDiff(...pair(textAt(older), textAt(newer))));
+    fill(difference, h('h2', {}, `From revision ${older} to ${newer}`), showDiff(textAt(older), textAt(newer)));
   }
 
-  const load = serialized(() => read());
   load();
   return {
     title: `History of ${readable(path)}`,
     node: [crumbs(path), h('div', { class: 'actions' }, link('Value', `#/value/${path}`, { class: 'button' })),
       updates, difference, h('h2', {}, 'Versions'), list, more],
     path,
-    changed: keys => {
-      if (keys && !keys.has(path)) return;
-      if (isHeld) fill(updates, button(keys ? 'Show newer versions' : 'Check for newer versions', load));
-      else load();
-    },
+    changed: keys => (!keys || keys.has(path)) && load(),
   };
 }

@@ -21,23 +21,28 @@ export function jsonError(text) {
 }
 
 /**
+ * Splits JSON into one line per field. Each line has its `formatted` text, and the part of the input that it is `stored` as.
+ * @param {string} text
+ */
+export function jsonLines(text) {
+  const lines = [];
+  let depth = 0;
+  let previous = '';
+  for (const [stored, token] of text.matchAll(/\s*("(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s"{}[\],:]+)\s*/g)) {
+    const [isClosing, followsOpening] = [token === '}' || token === ']', previous === '{' || previous === '['];
+    depth += Number(followsOpening) - Number(isClosing);
+    // An empty object or array stays on one line.
+    if (previous === '' || previous === ',' || isClosing !== followsOpening) lines.push({ formatted: '  '.repeat(depth), stored: '' });
+    const line = lines[lines.length - 1];
+    line.formatted += token === ':' ? ': ' : token;
+    line.stored += stored;
+    previous = token;
+  }
+  return lines;
+}
+
+/**
  * Formats JSON with one field per line.
  * @param {string} text
  */
-export function formatJson(text) {
-  let out = '';
-  let depth = 0;
-  const line = () => '\n' + '  '.repeat(depth);
-  const tokens = text.match(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s"{}[\],:]+/g) ?? [];
-  tokens.forEach((token, at) => {
-    if (token === '}' || token === ']') {
-      depth--;
-      out += /^[{[]/.test(tokens[at - 1]) ? token : line() + token;
-    } else if (token === '{' || token === '[') {
-      depth++;
-      out += /^[}\]]/.test(tokens[at + 1]) ? token : token + line();
-    } else if (token === ',') out += token + line();
-    else out += token === ':' ? ': ' : token;
-  });
-  return out;
-}
+export const formatJson = text => jsonLines(text).map(line => line.formatted).join('\n');

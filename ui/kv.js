@@ -1,9 +1,8 @@
 // Helpers that read and display keys, shared by the views.
 
-import { get } from './api.js';
-import { decode, hexdump, moment, readable, shortened, urlOf, valueOf } from './bytes.js';
+import { get, readLocal } from './api.js';
+import { decode, hexdump, moment, readable, shortened, urlOf, valueOf, visibleText } from './bytes.js';
 import { h, link } from './dom.js';
-import { isJson, formatJson } from './json.js';
 import { now, on } from './live.js';
 
 /** Set by `http.ui` to prevent accidental writes. Only the server enforces permissions. */
@@ -22,6 +21,23 @@ export async function readKey(path, revision) {
     if (kept && kept.mod_revision <= revision) return kept;
     throw problem;
   }
+}
+
+/** A list downloads only values up to this size. */
+const MAX_LISTED_BYTES = 64 << 10;
+
+/**
+ * Returns the length of a value, and its bytes unless it exceeds `most`.
+ * @param {string} path
+ * @param {string} query Needs `min_revision`, because the responding member can lag behind a load balancer.
+ * @returns {Promise<{length: number, bytes?: Uint8Array}>}
+ */
+export async function readValue(path, query, most = MAX_LISTED_BYTES) {
+  const url = `${urlOf(path)}?raw=true&${query}`;
+  const length = Number((await readLocal('HEAD', url)).headers.get('Content-Length'));
+  if (length > most) return { length };
+  const bytes = new Uint8Array(await (await readLocal('GET', url)).arrayBuffer());
+  return { length: bytes.length, bytes };
 }
 
 /** Renders the breadcrumbs of a key or folder. */
@@ -51,17 +67,10 @@ export function comparableBytes(bytes) {
   return `${dump}, checksum ${checksum.toString(16)}`;
 }
 
-/** Prepares two texts for `showDiff`. JSON is formatted, unless formatting would hide the difference. */
-export function pair(before, after) {
-  if (![before, after].every(text => text === undefined || isJson(text))) return [before, after];
-  const laidOut = [before, after].map(text => text && formatJson(text));
-  return laidOut[0] === laidOut[1] ? [before, after] : laidOut;
-}
-
 /** Renders the revision of a change, with its time and user if recorded. */
 export function when(change) {
-  return h('span', {}, change.time && [h('time', { datetime: change.time }, moment(change.time)), ' · '], `revision ${change.revision}`,
-    change.user && ` · by ${change.user}`);
+  return h('span', {}, change.time && [h('time', { datetime: change.time }, moment(change.time)), ' · '],
+    link(`revision ${change.revision}`, `#/revision/${change.revision}`), change.user && ` · by ${change.user}`);
 }
 
 setInterval(() => document.querySelectorAll('time').forEach(node => (node.textContent = moment(node.dateTime))), 5000);
@@ -77,5 +86,7 @@ on('state', () => document.querySelectorAll('[data-compacted]').forEach(note => 
 /** Returns a one-line preview of a value. */
 export function preview(kv) {
   const { text, bytes } = valueOf(kv);
-  return shortened((text ?? hexdump(bytes, 16).slice(10)).replace(/\s+/g, ' '), 120);
+  return previewText(text ?? hexdump(bytes, 16).slice(10));
 }
+
+export const previewText = text => visibleText(shortened(text.replace(/\s+/g, ' '), 120));

@@ -1,8 +1,9 @@
 // Lease view: remaining TTLs, attached keys and revocation.
 
-import { hasRole } from './account.js';
+import { hasRole, mayWrite } from './account.js';
 import { get, write } from './api.js';
 import { duration, fromBase64, pathOf, plural, readable, typedPath } from './bytes.js';
+import { loader } from './current.js';
 import { ask, button, fill, h, link, notify, table } from './dom.js';
 import { readOnly } from './kv.js';
 import { serialized } from './live.js';
@@ -22,25 +23,23 @@ export function leases(wanted) {
   let found = [];
   const closed = new AbortController();
 
-  const load = serialized(async () => {
-    try {
-      const all = wanted ? [{ id: wanted }] : (await get('v1/leases')).leases;
-      fill(note, wanted ? allLeases : plural(all.length, 'lease'),
-        all.length > shown && button(`Show ${PAGE} more`, () => {
-          shown += PAGE;
-          return load();
-        }, { class: 'quiet' }));
-      const read = [];
-      for (const { id } of all.slice(0, shown)) {
-        if (closed.signal.aborted) return;
-        read.push(await readLease(id));
-      }
-      found = read.filter(Boolean);
-      show();
-      if (wanted && !found[0]) fill(note, allLeases ? ['This lease has expired or was revoked. ', allLeases] : 'This lease no longer exists, or your roles cannot read its keys.');
-    } catch (problem) {
-      fill(note, h('span', { class: 'error' }, problem.message));
+  const load = loader(async () => {
+    const all = wanted ? [{ id: wanted }] : (await get('v1/leases')).leases;
+    fill(note, wanted ? allLeases : plural(all.length, 'lease'),
+      all.length > shown && button(`Show ${PAGE} more`, () => {
+        shown += PAGE;
+        return load();
+      }, { class: 'quiet' }));
+    const read = [];
+    for (const { id } of all.slice(0, shown)) {
+      if (closed.signal.aborted) return;
+      read.push(await readLease(id));
     }
+    found = read.filter(Boolean);
+    show();
+    if (wanted && !found[0]) fill(note, allLeases ? ['This lease has expired or was revoked. ', allLeases] : 'This lease no longer exists, or your roles cannot read its keys.');
+    const failed = found.find(lease => lease.problem);
+    if (failed) throw failed.problem;
   });
 
   /** The end of a countdown is no expiry, because the lease may have been renewed. */
@@ -48,7 +47,7 @@ export function leases(wanted) {
     for (const lease of found.filter(({ ends }) => ends - Date.now() < 1000)) {
       if (closed.signal.aborted) return;
       const current = await readLease(lease.id);
-      if (!current) return load();
+      if (!current || current.problem) return load();
       found = found.map(other => (other === lease ? current : other));
       show();
     }
@@ -72,7 +71,7 @@ export function leases(wanted) {
       h('td', { 'data-lease': lease.id }),
       h('td', {}, duration(lease.ttl), lease.owned && ' (key TTL)'),
       h('td', {}, keys(lease, 5)),
-      h('td', {}, !readOnly && writeButton('Revoke…', () => revoke(lease), { class: 'danger', 'aria-label': `Revoke lease ${lease.id}` })));
+      h('td', {}, !readOnly && keysOf(lease).every(mayWrite) && writeButton('Revoke…', () => revoke(lease), { class: 'danger', 'aria-label': `Revoke lease ${lease.id}` })));
   }
 
   async function revoke({ id }) {
@@ -82,7 +81,7 @@ export function leases(wanted) {
       return load();
     }
     if (lease.problem) return notify(`Not revoked: ${lease.problem.message}`);
-    const count = lease.keys.length + (lease.keys_base64?.length ?? 0);
+    const count = keysOf(lease).length;
     const body = count > 0
       ? h('div', {}, h('p', {}, `This deletes ${plural(count, 'key')}:`), keys(lease, MAX_KEYS))
       : h('p', {}, 'The lease has no attached keys.');
@@ -120,8 +119,10 @@ const readLease = id => get(`v1/leases/${id}`).then(
   lease => ({ ...lease, ends: lease.remaining === undefined ? undefined : Date.now() + lease.remaining * 1000 }),
   problem => (problem.status === 404 ? undefined : { id, problem }));
 
+const keysOf = lease => [...lease.keys.map(typedPath), ...(lease.keys_base64 ?? []).map(key => pathOf(fromBase64(key)))];
+
 function keys(lease, most) {
-  const names = [...lease.keys.map(typedPath), ...(lease.keys_base64 ?? []).map(key => pathOf(fromBase64(key)))];
+  const names = keysOf(lease);
   const rest = names.length - most;
   return h('ul', { class: 'plain' }, names.slice(0, most).map(key => h('li', {}, link(readable(key), `#/value/${key}`, { class: 'key' }))),
     rest > 0 && h('li', {}, `and ${rest} more`));

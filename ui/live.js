@@ -1,5 +1,5 @@
 // Live updates: polls the member's status every two seconds and follows changes with one watch. A hidden tab sends no requests.
-// Above 200 changes per second, the watch is closed and the views reload at each poll.
+// Above 200 changes per second, the watch is closed and the views reload at each poll. While the watch fails, they reload at each new revision.
 
 import { connection, get, lines, pause, probeMembers, status } from './api.js';
 import { keyOf } from './bytes.js';
@@ -31,6 +31,10 @@ export function on(what, listener) {
   listeners[what].add(listener);
   return () => listeners[what].delete(listener);
 }
+
+/** Whether the keys of a `change` can include a key with the prefix. */
+export const touches = (keys, prefix) => !keys || [...keys.keys()].some(key => key.startsWith(prefix));
+
 const emit = (what, detail) => [...listeners[what]].forEach(listener => listener(detail));
 
 let gathered;
@@ -157,12 +161,13 @@ function sample({ revision, term, leader }) {
     now.busy = !now.busy;
     restart();
   }
-  if (now.busy || (watchedRange === undefined && revision !== polledRevision)) emitChanges(undefined);
+  if (now.busy || ((watchedRange === undefined || isWatchBroken) && revision !== polledRevision)) emitChanges(undefined);
   polledRevision = revision;
 }
 
 let watchedRange = 'prefix=';
 let watching;
+let isWatchBroken = false;
 let seen;
 let receivedAt = 0;
 
@@ -193,6 +198,9 @@ async function listen(signal) {
       for await (const messages of lines(`v1/watch?${watchedRange}&keys_only=true`, { headers, signal })) receive(messages);
     } catch (problem) {
       if (signal.aborted) return;
+      // The watch can have missed a revision that a poll has already seen.
+      if (!isWatchBroken) polledRevision = undefined;
+      isWatchBroken = true;
       if (problem.status === 401 || problem.status === 403) return (watching = undefined);
       if (problem.code === 'compacted' || problem.code === 'future_revision') resync();
     }
@@ -211,6 +219,7 @@ function receive(messages) {
   receivedAt = Date.now();
   for (const message of messages.map(line => JSON.parse(line))) {
     if (message.type === 'error') return resync();
+    isWatchBroken = false;
     // Data that was read before the watch started may be stale.
     if (seen === undefined && message.revision > connection.oldest) emitChanges(undefined);
     seen = message.revision;

@@ -56,7 +56,8 @@ const without = member => voters().filter(other => other.id !== member.id);
 
 async function remove(member, name) {
   const rest = without(member);
-  const body = h('div', {}, h('p', {}, effect(member.role === 'voter' && rest), ' The member ID cannot be reused.'), danger(rest));
+  const body = h('div', {}, h('p', {}, effect(member.role === 'voter' && rest), ' The member ID cannot be reused.'), danger(rest),
+    member.id === now.status.id && h('p', { class: 'notice' }, 'This member serves the web UI, which stops working after the removal. Continue on another member.'));
   if (!await ask({ title: `Remove ${name}?`, body, yes: 'Remove', typed: member.name || String(member.id), danger: true })) return;
   await run(`Removal of ${name}`, 'DELETE', `members/${member.id}`);
 }
@@ -82,6 +83,8 @@ async function askForMember(title, yes, words, isAddition, send) {
     // The server can accept a voter as a replacement, and then only removes a member.
     const voter = voters().find(other => new URL(other.peer_url).host === new URL(given.peer_url).host);
     if (voter) throw new Error(`This address belongs to member ${voter.id}. Enter the address of the new member.`);
+    const namesake = isAddition && given.name && now.cluster.members.find(other => other.name === given.name && other.peer_url !== given.peer_url);
+    if (namesake) throw new Error(`This name belongs to member ${namesake.id}. Enter another name.`);
     added = await send({ ...given, role: role.value });
     // For a known peer URL, the server returns that member. Its command would start the member with a new directory.
     if (!started.some(({ id }) => id === added.id)) return;

@@ -2,15 +2,19 @@
 //
 // - All data of a login is in `root` or in memory. Its end aborts all requests, removes `root` from the document, and reloads the page.
 // - The reload waits for the next login if an edit is unsaved, or if the member is unreachable. Only the same user gets the edit back.
+// - A login does not outlast its page. The button Back could otherwise return to it after a logout on another member.
 // - The browser's history cannot be deleted. Each entry therefore names its login, and loses its URL without that login.
 
-import { call, closeLogin, resumeRequests, sessionTokenId, storeLogin } from './api.js';
+import { call, closeLogin, loggedIn, pause, resumeRequests, sessionTokenId, storeLogin } from './api.js';
 import { button, fill, h, root } from './dom.js';
 import { showLogin } from './signin.js';
 
 /** @import { Login } from './api.js' */
 
 const INVALID = 'Your login has expired or was revoked, for example by a change of the password.';
+const LEFT = 'Your login was closed, because you left the web UI.';
+/** A member that accepts connections without responding delays a link by this time. */
+const MAX_LEAVING_MS = 4000;
 
 /** Replaces `root` until the reload. */
 const cover = h('main');
@@ -39,6 +43,13 @@ export function takeNotice() {
   const notice = history.state?.notice;
   if (notice) clearUrl();
   return notice;
+}
+
+/** Discards all data of the page, including an unsaved edit, and keeps the URL. */
+export function reloadView() {
+  root.remove();
+  isReloading = true;
+  location.reload();
 }
 
 /** @param {string} [notice] */
@@ -103,14 +114,29 @@ export function closeInvalidLogin(wasDeleting, edit) {
 /** Logs out, and revokes a password login. A token that the user entered stays valid, because it may be in use elsewhere. */
 export const logOut = () => finishLogout(hidePage());
 
+/**
+ * Logs out, and opens the page of another member. The connected member can be unreachable, so a failed revocation does not stop that.
+ * @param {string} url
+ */
+export async function logOutTo(url) {
+  const { id, token } = hidePage();
+  showCover('Logging out…', '');
+  if (id) await Promise.race([revoke({ id, token }).catch(() => {}), pause(MAX_LEAVING_MS)]);
+  isReloading = true;
+  location.assign(url);
+}
+
+/** @param {Pick<Login, 'id' | 'token'>} login */
+const revoke = ({ id, token }) => call('DELETE', `v1/auth/tokens/${id}?timeout=3s`, undefined, token);
+
 /** @param {Pick<Login, 'id' | 'token'>} login */
 async function finishLogout(login) {
-  const { id, token } = login;
+  const { id } = login;
   const done = id ? 'You have logged out.' : 'You have logged out. The token that you entered stays valid.';
   showCover('Logging out…', '');
   try {
     // Without the member, a reload would show an error page of the browser.
-    await (id ? call('DELETE', `v1/auth/tokens/${id}?timeout=3s`, undefined, token) : call('GET', 'version', undefined, null));
+    await (id ? revoke(login) : call('GET', 'version', undefined, null));
   } catch (problem) {
     // An invalid token needs no revocation.
     if (problem.code !== 'unauthenticated') {
@@ -122,14 +148,24 @@ async function finishLogout(login) {
   reload(done);
 }
 
+/** Closes a login to which the history has returned from another page. A duplicated tab also looks like that, so the token is not revoked. */
+function closeLeftLogin() {
+  if (!loggedIn()) return;
+  closeLogin();
+  resumeRequests();
+  clearUrl({ notice: LEFT });
+}
+
 // These listeners precede the listeners of the views.
 addEventListener('hashchange', clearForeignUrl);
 addEventListener('beforeunload', event => isReloading && event.stopImmediatePropagation());
 // The back/forward cache can return a page whose login was closed in a later page.
 addEventListener('pageshow', ({ persisted }) => {
   if (!persisted) return;
-  root.remove();
-  isReloading = true;
-  location.reload();
+  closeLeftLogin();
+  reloadView();
 });
+const [arrival] = /** @type {PerformanceNavigationTiming[]} */ (performance.getEntriesByType('navigation'));
+// A browser also restores a tab from the history after it has freed the memory of that tab.
+if (arrival?.type === 'back_forward' && !Reflect.get(document, 'wasDiscarded')) closeLeftLogin();
 clearForeignUrl();

@@ -2,7 +2,7 @@
 //
 // The server advises a writer to compact the history. That would delete the values that the restore needs.
 
-import { get, status } from './api.js';
+import { get, reasonOf, status } from './api.js';
 import { bytesOf, pathIn, readable, size } from './bytes.js';
 
 /** Bytes that the server counts for each version, in addition to its key and value. */
@@ -17,11 +17,9 @@ const KEEP_HISTORY = 'Do not compact the history, because the restore reads it. 
  * Returns the message for an error of a restore, with a remedy that keeps the history.
  * @param {{message: string, code?: string, body?: {shortage?: {cause: string}}}} problem
  */
-export function restoreError({ message, code, body }) {
-  if (code === 'compacted') {
-    return 'The history no longer has this revision. Use a backup, with “metcd snapshot restore” or “metcd backup restore”.';
-  }
-  return code === 'quota_exceeded' && body?.shortage ? `${body.shortage.cause}. ${KEEP_HISTORY}` : message;
+export function restoreError(problem) {
+  const { code, body } = problem;
+  return code === 'quota_exceeded' && body?.shortage ? `${body.shortage.cause}. ${KEEP_HISTORY}` : reasonOf(problem);
 }
 
 /**

@@ -3,6 +3,7 @@
 import { mayWriteIn, rangeNote } from './account.js';
 import { get } from './api.js';
 import { keyOf, nameIn, number, readable, typedPath } from './bytes.js';
+import { onReachable } from './current.js';
 import { announce, button, fill, h, link } from './dom.js';
 import { readOnly } from './kv.js';
 import { serialized, on } from './live.js';
@@ -15,7 +16,7 @@ const list = h('div', { class: 'rows' });
 const separator = h('input', { value: delimiter, size: 2, maxlength: 8, class: 'mono', 'aria-label': 'Delimiter', title: 'Delimiter' });
 const hint = h('p', { class: 'quiet small' });
 
-/** @typedef {{prefix: string, ul: HTMLElement, more: HTMLElement, limit: number, loaded: number, isCut: boolean, generation: number, loading?: Promise<void>}} Folder */
+/** @typedef {{prefix: string, ul: HTMLElement, more: HTMLElement, limit: number, loaded: number, isCut: boolean, generation: number, hasFailed?: boolean, loading?: Promise<void>}} Folder */
 /** Open folders by prefix. @type {Map<string, Folder>} */
 const open = new Map();
 let selected = '';
@@ -81,6 +82,7 @@ async function loadCutFolders() {
 }
 
 async function read(folder, generation) {
+  folder.hasFailed = false;
   const free = MAX_ROWS - list.querySelectorAll('li').length + folder.ul.childElementCount;
   // In a full tree, a new row must not push the existing rows out of a small folder.
   const capacity = folder.loaded ? Math.max(free, PAGE) : free;
@@ -97,6 +99,7 @@ async function read(folder, generation) {
     beyond = page.more ? await selectedBeyond(folder, rows) : undefined;
   } catch (problem) {
     if (generation !== folder.generation) return;
+    folder.hasFailed = true;
     fill(folder.more, h('p', { class: 'error' }, folder.loaded ? 'This list may be outdated. ' : '', problem.message),
       button('Retry', () => load(folder), { class: 'row quiet' }));
     return;
@@ -244,6 +247,7 @@ const refresh = serialized(async () => {
   const isAffected = ({ prefix }) => batches.some(keys => !keys || [...keys].some(([path, what]) => what !== 'put' && path.startsWith(prefix)));
   for (const folder of [...open.values()].filter(isAffected)) await load(folder);
 });
+onReachable(() => [...open.values()].filter(folder => folder.hasFailed).forEach(load));
 on('change', keys => {
   changed.push(keys);
   refresh();

@@ -2,7 +2,9 @@
 
 import { call } from './api.js';
 import { keyOf, number, pathIn, plural, readable, size } from './bytes.js';
+import { loader } from './current.js';
 import { button, fill, h, link } from './dom.js';
+import { touches } from './live.js';
 
 const LIMIT = 60;
 /** Width of the treemap divided by its height. Equal to `aspect-ratio` in style.css. */
@@ -15,28 +17,24 @@ const percent = share => `${(share * 100).toFixed(1)} %`;
 
 /** `#/usage`, `#/usage/PREFIX` */
 export function usage(path) {
-  const facts = h('p', { class: 'facts' }, 'Counting the keys…');
+  const facts = h('p', { class: 'facts' }, h('span', { class: 'loading' }, 'Counting the keys…'));
   const picture = h('div', { class: 'treemap', role: 'group', 'aria-label': 'Sizes as areas', hidden: true });
   const rows = h('tbody');
 
-  async function load() {
-    try {
-      // A scan can take longer than the timeout of other reads. It is not repeated after changes, because it reads the entire prefix.
-      const target = `v1/usage?prefix=${path}&limit=${LIMIT}&consistency=serializable`;
-      const total = await call('GET', target).catch(problem => {
-        if (problem.code !== 'timeout') throw problem;
-        return call('GET', `${target}&timeout=30s`);
-      });
-      const children = total.entries.map(entry => child(entry, path, bytes(total)));
-      fill(facts, `${plural(total.keys, 'key')}, ${size(total.live_bytes)} live and ${size(total.history_bytes)} of history at revision ${number(total.revision)}. `,
-        total.omitted > 0 && `The table omits ${number(total.omitted)} smaller entries. `, button('Refresh', load, { class: 'quiet' }));
-      picture.hidden = children.length === 0;
-      fill(picture, tiles(children));
-      fill(rows, children.map(row));
-    } catch (problem) {
-      fill(facts, h('span', { class: 'error' }, problem.message));
-    }
-  }
+  const load = loader(async () => {
+    // A scan can take longer than the timeout of other reads.
+    const target = `v1/usage?prefix=${path}&limit=${LIMIT}&consistency=serializable`;
+    const total = await call('GET', target).catch(problem => {
+      if (problem.code !== 'timeout') throw problem;
+      return call('GET', `${target}&timeout=30s`);
+    });
+    const children = total.entries.map(entry => child(entry, path, bytes(total)));
+    fill(facts, `${plural(total.keys, 'key')}, ${size(total.live_bytes)} live and ${size(total.history_bytes)} of history at revision ${number(total.revision)}. `,
+      total.omitted > 0 && `The table omits ${number(total.omitted)} smaller entries. `, button('Refresh', load, { class: 'quiet' }));
+    picture.hidden = children.length === 0;
+    fill(picture, tiles(children));
+    fill(rows, children.map(row));
+  });
 
   load();
   return {
@@ -45,6 +43,7 @@ export function usage(path) {
       h('p', { class: 'quiet small' }, 'The area is the size. The hatched part is history, which a compaction frees.'),
       h('div', { class: 'scroll', tabindex: '0', role: 'group', 'aria-label': 'Sizes' }, h('table', {},
         h('thead', {}, h('tr', {}, ['Name', 'Share', 'Live', 'History', 'Keys'].map(title => h('th', { scope: 'col' }, title)))), rows))],
+    changed: keys => touches(keys, path) && load.soon(),
   };
 }
 

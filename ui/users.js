@@ -3,14 +3,14 @@
 import { administers, hasRole, me } from './account.js';
 import { call, get, getTagged } from './api.js';
 import { plural, visible } from './bytes.js';
-import { ask, fill, h, link, notify, table } from './dom.js';
-import { serialized } from './live.js';
+import { loader } from './current.js';
+import { ask, h, link, notify, table } from './dom.js';
+import { reloadView } from './session.js';
 import { writeButton } from './writable.js';
 
 /** Returns a view that calls `read` now, every five seconds and after `run`. The data has no watch. */
 export function accessView(title, read, ...content) {
-  const failure = h('p', { class: 'error' });
-  const reload = serialized(() => read().then(() => fill(failure), problem => fill(failure, problem.message)));
+  const reload = loader(read);
   const timer = setInterval(() => document.visibilityState === 'visible' && reload(), 5000);
   const tab = name => link(name, `#/${name.toLowerCase()}`, { 'aria-current': name === title && 'page' });
   reload();
@@ -24,7 +24,7 @@ export function accessView(title, read, ...content) {
     node: [h('h1', { tabindex: '-1' }, title),
       hasRole('root') && h('nav', { class: 'tabs', 'aria-label': 'Access' }, ['Users', 'Roles', 'Tokens'].map(tab)),
       me.user === null && !me.problem && h('p', { class: 'notice' }, 'Authentication is disabled, so every client has all permissions. ', h('code', {}, 'metcd auth enable'), ' enables it.'),
-      failure, content],
+      content],
     close: () => clearInterval(timer),
   };
 }
@@ -38,7 +38,7 @@ export function askToChange(question, isNew) {
   return ask({ ...question, act });
 }
 
-export const nameInput = () => h('input', { required: true, autocomplete: 'off', autocapitalize: 'none', spellcheck: 'false' });
+export const nameInput = () => h('input', { required: true, pattern: '.*\\S.*', title: 'A name needs more than spaces.', autocomplete: 'off', autocapitalize: 'none', spellcheck: 'false' });
 const urlOf = name => `v1/auth/users/${encodeURIComponent(name)}`;
 
 /** `#/users` */
@@ -66,15 +66,20 @@ async function editUser(name) {
   const password = h('input', { type: 'password', autocomplete: 'new-password' });
   const certificate = h('input', { type: 'checkbox', checked: user.certificate });
   const boxes = [...new Set([...roles.map(role => role.name), ...user.roles])].map(role => [role, h('input', { type: 'checkbox', checked: user.roles.includes(role) })]);
+  const losesRoot = () => name === me.user && boxes.some(([role, box]) => role === 'root' && !box.checked);
+  const warning = h('p', { class: 'error', role: 'alert' });
+  const warn = () => (warning.textContent = losesRoot() ? 'You remove your own role root. Only another administrator can grant it again.' : '');
   const body = h('div', {}, isNew && h('label', {}, 'Name', newName),
-    h('fieldset', {}, h('legend', {}, 'Roles'), boxes.map(([role, box]) => h('label', { class: 'inline key' }, box, visible(role)))),
+    h('fieldset', { onchange: warn }, h('legend', {}, 'Roles'), boxes.map(([role, box]) => h('label', { class: 'inline key' }, box, visible(role)))), warning,
     h('label', {}, isNew ? 'Password (optional)' : 'New password (optional, revokes the logins of this user)', password),
     h('label', { class: 'inline' }, certificate, 'Accept a client certificate with this name'));
   const act = () => {
     const fields = { roles: boxes.filter(([, box]) => box.checked).map(([role]) => role), certificate: certificate.checked, password: password.value || undefined };
     return call(isNew ? 'PUT' : 'PATCH', urlOf(name ?? newName.value), fields, undefined, isNew ? { 'If-None-Match': '*' } : { 'If-Match': tag });
   };
-  if (await askToChange({ title: isNew ? 'Add user' : `Edit the user ${visible(name)}`, body, yes: 'Save', act }, isNew)) notify(`Saved the user ${name ?? newName.value}.`);
+  if (!await askToChange({ title: isNew ? 'Add user' : `Edit the user ${visible(name)}`, body, yes: 'Save', act }, isNew)) return;
+  if (losesRoot()) reloadView();
+  else notify(`Saved the user ${name ?? newName.value}.`);
 }
 
 async function removeUser(name) {

@@ -1,12 +1,13 @@
 // Value view: the current or a past version of a key.
 
 import { mayWrite } from './account.js';
-import { get, loggedIn, unchanged, write } from './api.js';
-import { hexdump, plural, readable, size, urlOf, valueOf } from './bytes.js';
-import { announce, ask, button, copy, download, fill, h, link, notify } from './dom.js';
+import { get, loggedIn } from './api.js';
+import { hexdump, plural, readable, size, urlOf, valueOf, visibleText } from './bytes.js';
+import { loader } from './current.js';
+import { deleteKey } from './deletion.js';
+import { announce, button, copy, download, fill, h, link, notify } from './dom.js';
 import { formatJson } from './json.js';
 import { crumbs, readKey, when } from './kv.js';
-import { serialized } from './live.js';
 import { coloured, kindOf } from './syntax.js';
 import { writeButton } from './writable.js';
 
@@ -16,24 +17,25 @@ const MAX_SHOWN = 1 << 20;
 /** `#/value/KEY`, `#/value/KEY?revision=N` */
 export function value(path, query) {
   const revision = query.get('revision');
-  const body = h('div', {}, h('p', { class: 'quiet' }, '…'));
-  const failure = h('p', { class: 'error' });
+  const body = h('div', {}, h('p', { class: 'quiet loading' }, '…'));
+  const since = h('p', { class: 'since' });
   let kv;
   let asStored = false;
 
-  const load = serialized(async () => {
-    try {
-      const found = await readKey(path, revision);
-      fill(failure);
-      if (kv && !found) return vanished();
-      if (kv && found.mod_revision !== kv.mod_revision) announce(`${readable(path)} has changed: revision ${found.mod_revision}`);
-      kv = found;
-      show();
-    } catch (problem) {
-      if (kv) fill(failure, `This value may be outdated: ${problem.message}`);
-      else fill(body, h('p', { class: 'error' }, problem.message));
-    }
+  const load = loader(async () => {
+    const found = await readKey(path, revision);
+    if (kv && !found) return vanished();
+    if (kv && found.mod_revision !== kv.mod_revision) announce(`${readable(path)} has changed: revision ${found.mod_revision}`);
+    kv = found;
+    if (kv) fill(since, when({ revision: kv.mod_revision }));
+    show();
+    if (kv && !revision) loadAuthor();
   });
+
+  const loadAuthor = loader(async () => {
+    const [change] = (await get(`v1/changes?key=${path}&limit=1&values=false`)).changes;
+    if (change && change.revision === kv?.mod_revision) fill(since, 'Modified ', when(change));
+  }, 'The time of the last change is missing');
 
   function vanished() {
     body.classList.add('old');
@@ -52,26 +54,15 @@ export function value(path, query) {
       revision && h('p', { class: 'notice' }, `Value at revision ${revision}. `, link('Current value', `#/value/${path}`),
         mayWrite(path) && [' · ', link('Restore', `#/edit/${path}?from=${revision}`)]),
       actions(text, bytes),
-      since(),
+      since,
       h('p', { class: 'facts' }, `${kind} · ${size(bytes.length)} · ${plural(kv.version, 'version')} since revision ${kv.create_revision}`,
         kv.lease && [' · attached to ', link(`lease ${kv.lease}`, `#/leases/${kv.lease}`)]),
-      h('pre', { class: 'value', tabindex: '0', 'aria-label': 'Value' }, text === '' ? h('span', { class: 'quiet' }, '(empty)') : coloured(shown, kind)),
+      h('pre', { class: 'value', tabindex: '0', 'aria-label': 'Value' }, text === '' ? h('span', { class: 'quiet' }, '(empty)') : coloured(visibleText(shown), kind)),
       shown.length === MAX_SHOWN && h('p', { class: 'quiet' }, 'The display is truncated. Download the value to see all of it.'),
       kind === 'JSON' && (isLaidOut || asStored) && button(asStored ? 'Show formatted' : 'Show raw', () => {
         asStored = !asStored;
         show();
       }, { class: 'quiet small' }));
-  }
-
-  /** Renders the time and user of the last change. They load after the value. */
-  function since() {
-    const line = h('p', { class: 'since' }, `revision ${kv.mod_revision}`);
-    if (!revision) {
-      get(`v1/changes?key=${path}&limit=1&values=false`).then(({ changes }) => {
-        if (changes[0]?.revision === kv?.mod_revision) fill(line, 'Modified ', when(changes[0]));
-      }, () => {});
-    }
-    return line;
   }
 
   function actions(text, bytes) {
@@ -93,23 +84,15 @@ export function value(path, query) {
   ];
 
   async function remove() {
-    const gone = kv;
-    if (!gone) return notify('The key is already deleted.');
-    if (!await ask({ title: 'Delete this key?', body: h('p', { class: 'key' }, readable(path)), yes: 'Delete', danger: true })) return;
-    try {
-      const { revision: at } = await write('DELETE', urlOf(path), { headers: unchanged(gone) });
-      notify(`Deleted ${readable(path)} at revision ${at}.`, link('Undo', `#/edit/${path}?from=${gone.mod_revision}`, { class: 'button' }));
-    } catch (problem) {
-      if (problem.unknown) notify(`The key may have been deleted: ${problem.message}`);
-      else notify(problem.status === 412 ? 'Not deleted: the key was modified concurrently. Review the new value and retry.' : `Not deleted: ${problem.message}`);
-    }
+    if (!kv) return notify('The key is already deleted.');
+    await deleteKey(path, kv);
     load();
   }
 
   load();
   return {
     title: readable(path),
-    node: [crumbs(path), failure, body],
+    node: [crumbs(path), body],
     path,
     changed: keys => !revision && (!keys || keys.has(path)) && load(),
   };

@@ -4,12 +4,9 @@
 //   node scripts/ui-test.d/editor-seeds.mjs [FIRST [LAST]]
 
 import assert from 'node:assert/strict';
-import { createHash } from 'node:crypto';
-import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
 import { setImmediate as settle } from 'node:timers/promises';
-import { pathToFileURL } from 'node:url';
+
+import { importUi, seeded } from './seeds.mjs';
 
 const SEEDS = 1000;
 const STEPS = 80;
@@ -21,15 +18,6 @@ const EXPIRIES = [{ kind: 'never', seconds: '60' }, { kind: 'ttl', seconds: '600
 const stringOf = bytes => Buffer.from(bytes).toString('latin1');
 const bytesOf = string => Uint8Array.from(Buffer.from(string, 'latin1'));
 const queryOf = ({ kind, seconds, lease }) => ({ unset: 'unset', never: '', ttl: `?ttl=${seconds}s`, lease: `?lease=${lease}` })[kind];
-
-/** Returns a function that selects a pseudorandom element of an array. */
-function seeded(seed) {
-  let state = createHash('sha256').update(String(seed)).digest().readUInt32LE();
-  return items => {
-    state = (Math.imul(state, 1664525) + 1013904223) >>> 0;
-    return items[Math.floor(state / 2 ** 32 * items.length)];
-  };
-}
 
 /** A user, a member and another client. */
 class Session {
@@ -106,7 +94,7 @@ class Session {
 
   /** Returns the result that a merge would have. It must contain each new line of both sides. */
   offeredMerge() {
-    const text = this.editor.mergedText();
+    const { text } = this.editor.merged();
     if (text === undefined) return undefined;
     const merged = stringOf(Buffer.from(text));
     const known = `${stringOf(this.agreed.bytes)}\n${merged}`.split('\n');
@@ -301,21 +289,7 @@ const BUGS = [
   ['mixed line endings are converted', "text.replaceAll('\\n', lineEnd) !== stored", 'false'],
 ];
 
-/** Imports the editor with a replacement in its source. The copy also gets the package.json that Node.js needs for modules. */
-async function importEditor(from = '', to = '') {
-  const directory = mkdtempSync(join(tmpdir(), 'metcd-ui-'));
-  try {
-    cpSync(new URL('../../ui', import.meta.url), directory, { recursive: true });
-    writeFileSync(join(directory, 'package.json'), '{"type":"module"}');
-    const file = join(directory, 'editor-state.js');
-    const source = readFileSync(file, 'utf8');
-    assert.ok(source.includes(from), `editor-state.js has no ${from}`);
-    writeFileSync(file, source.replace(from, to));
-    return (await import(pathToFileURL(file))).Editor;
-  } finally {
-    rmSync(directory, { recursive: true });
-  }
-}
+const importEditor = async (from, to) => (await importUi('editor-state.js', from, to)).Editor;
 
 async function firstFailure(Editor, first, last) {
   for (let seed = first; seed <= last; seed++) {

@@ -87,12 +87,12 @@ export const feedback = {
     await open(page, member, '#/value/single');
     await button(page, 'Delete').click();
     await button(dialog(page), 'Delete').click();
-    await page.getByRole('link', { name: 'Undo' }).waitFor();
+    await note('single').waitFor();
     for (const folder of ['first/', 'second/']) {
       await button(note(folder), 'Undo').click();
       await until(`the keys of ${folder}`, () => read(member, `${folder}key`));
     }
-    await note('single').getByRole('link', { name: 'Undo' }).waitFor();
+    await button(note('single'), 'Undo').waitFor();
   },
 
   /** A rejected save is reported at the button, even if the conflict is outside the window. */
@@ -164,6 +164,59 @@ export const feedback = {
     await dialog(page).getByRole('button', { name: 'Add', exact: true }).click();
     await shows(dialog(page), 'This address belongs to member 2');
     assert.equal(await dialog(page).locator('pre').count(), 0);
+  },
+
+  /** Dialogs name the effects on the user's own page, and reject blank or duplicate names. */
+  async ownAccess({ page, alone }) {
+    const { member, auth, root, as } = await startWithUsers(alone);
+    await auth('PUT', '/roles/reader', { permissions: [{ access: 'read', prefix: '' }] });
+    await as(root, 'PUT', '/leased?ttl=1h', '');
+    await open(page, member, '#/cluster');
+    await logIn(page);
+    await button(page, 'Add member').click();
+    await dialog(page).getByLabel('Peer URL').fill(`http://localhost:${member.port + 1}`);
+    await dialog(page).getByLabel('Name').fill((await (await as(root, 'GET', '/status')).json()).name);
+    await dialog(page).getByRole('button', { name: 'Add', exact: true }).click();
+    await shows(dialog(page), 'This name belongs to member');
+    await button(dialog(page), 'Cancel').click();
+
+    await open(page, member, '#/users');
+    await button(page, 'Add user').click();
+    const name = dialog(page).getByLabel('Name', { exact: true });
+    await name.fill('  ');
+    assert.equal(await name.evaluate(input => input.checkValidity()), false);
+    await button(dialog(page), 'Cancel').click();
+    await button(page, 'Edit… alice').click();
+    await dialog(page).getByRole('checkbox', { name: 'root' }).uncheck();
+    await dialog(page).getByRole('checkbox', { name: 'reader' }).check();
+    await shows(dialog(page), 'You remove your own role root');
+    await button(dialog(page), 'Save').click();
+    await shows(page, 'Your permissions');
+
+    await open(page, member, '#/value/leased');
+    await page.getByRole('main').getByRole('link', { name: /^lease \d/ }).click();
+    await shows(page, '(key TTL)');
+    assert.equal(await button(page, 'Revoke').count(), 0);
+  },
+
+  /** Enter in the name of a new key saves nothing, an empty folder needs no confirmation, and the folder view uses the delimiter. */
+  async smallActions({ page, alone }) {
+    const member = await alone();
+    await open(page, member, '#/new/');
+    await page.getByLabel('Key', { exact: true }).fill('app:re\u0301sume\u0301');
+    await page.keyboard.press('Enter');
+    await page.keyboard.type('typed');
+    await page.keyboard.press('Control+Enter');
+    await page.locator('pre', { hasText: 'typed' }).waitFor();
+    await open(page, member, '#/find/r%C3%A9sum%C3%A9');
+    await shows(page, /Searched all .* 1 found/);
+    await open(page, member, '#/folder/none/');
+    await button(page, 'Delete folder').click();
+    await shows(page, 'Nothing to delete');
+    await open(page, member, '#/keys');
+    await page.getByRole('textbox', { name: 'Delimiter' }).fill(':');
+    await page.keyboard.press('Enter');
+    await page.getByRole('row', { name: 'app: folder' }).waitFor();
   },
 
   /** With an even number of voters, the server would only remove the member. */

@@ -125,6 +125,7 @@ export const freshness = {
     const member = cluster.members.find(other => other !== leader);
     await open(page, member, '#/cluster');
     await button(page, `Remove… node${member.id}`).click();
+    await shows(page.getByRole('dialog'), 'stops working after the removal');
     await page.getByRole('dialog').getByRole('textbox').fill(`node${member.id}`);
     await button(page.getByRole('dialog'), 'Remove').click();
     await until('the exit', () => member.process.exitCode !== null, 60000);
@@ -140,14 +141,14 @@ export const freshness = {
     await shows(page, 'old');
     await page.route('**/v1/kv/key?*', route => route.abort());
     await put(member, 'key', 'new');
-    await shows(page, 'This value may be outdated');
+    await shows(page, 'This view may be outdated');
     await open(page, member, '#/cluster');
     await shows(page, 'Tolerates no failure');
     await page.route('**/status*', route => route.fulfill({ status: 403 }));
     await shows(page, 'Fault tolerance unknown');
   },
 
-  /** A folder that cannot be reloaded is marked. */
+  /** A folder that cannot be reloaded is marked, and recovers. */
   async failedTreeRefresh({ page, alone }) {
     const member = await alone();
     await put(member, 'first', '');
@@ -157,7 +158,6 @@ export const freshness = {
     await put(member, 'second', '');
     await shows(tree(page), 'may be outdated');
     await page.unrouteAll();
-    await button(tree(page), 'Retry').click();
     await tree(page).getByRole('link', { name: 'second' }).waitFor();
   },
 

@@ -3,6 +3,8 @@
 import assert from 'node:assert/strict';
 
 import { access } from './access.mjs';
+import { currency } from './currency.mjs';
+import { diffs } from './diffs.mjs';
 import { editor } from './editor.mjs';
 import { feedback } from './feedback.mjs';
 import { folders } from './folders.mjs';
@@ -14,6 +16,7 @@ import { freePairs, pause, until } from './members.mjs';
 import { omissions } from './omissions.mjs';
 import { operations } from './operations.mjs';
 import { origins } from './origins.mjs';
+import { revisions } from './revisions.mjs';
 import { sessions } from './sessions.mjs';
 import { states } from './states.mjs';
 import { undo } from './undo.mjs';
@@ -267,9 +270,8 @@ export const journeys = {
     await open(page, member, '#/value/remove/all/7');
     await button(page, 'Delete').click();
     await page.getByRole('dialog').getByRole('button', { name: 'Delete' }).click();
-    await page.getByRole('link', { name: 'Undo' }).click();
-    await button(page, 'Save as a new key').click();
-    await arrives(page, /#\/value\/remove/);
+    await button(page, 'Undo').click();
+    await shows(page, 'Restored 1 of 1 key.');
     assert.equal((await read(member, 'remove/all/7')).value, 'value 7');
 
     await open(page, member, '#/folder/remove/all/');
@@ -405,6 +407,9 @@ export const journeys = {
   ...states,
   ...feedback,
   ...freshness,
+  ...currency,
+  ...diffs,
+  ...revisions,
   ...sessions,
   ...logins,
   ...access,

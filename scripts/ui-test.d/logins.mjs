@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 
-import { area, button, enableUsers, hold, logIn, open, PASSWORD, put, shows, startWithUsers, tree } from './helpers.mjs';
+import { area, arrives, button, enableUsers, hold, knowsMembers, logIn, open, PASSWORD, put, shows, STABLE_LEADER, startWithUsers, tree } from './helpers.mjs';
 import { until } from './members.mjs';
 
 /** Each key, value, name and input of the first user contains this text. */
@@ -67,7 +67,7 @@ async function startEditing(page, member) {
 /** Each view, with a text that shows that it has loaded. */
 const VIEWS = {
   keys: `${SECRET}/`, [`folder/${SECRET}/`]: `${SECRET}-value`, [`value/${KEY}`]: `${SECRET}-value`, [`edit/${KEY}`]: 'Save over', [`new/${SECRET}/`]: 'Save as',
-  [`history/${KEY}`]: `${SECRET}-value`, [`find/${SECRET}`]: KEY, [`locks/${SECRET}`]: 'holder', leases: KEY, [`usage/${SECRET}/`]: `${SECRET}-key`,
+  [`history/${KEY}`]: `${SECRET}-value`, 'revision/3': `${SECRET}-value`, [`find/${SECRET}`]: KEY, [`locks/${SECRET}`]: 'holder', leases: KEY, [`usage/${SECRET}/`]: `${SECRET}-key`,
   users: USER, roles: `${SECRET}-role`, [`tokens?user=${USER}`]: 'this session', cluster: 'Tolerates',
 };
 
@@ -129,6 +129,65 @@ export const logins = {
     await assertNoTraces(page, 'after the next login');
     await page.goBack();
     await until('a URL without the key', async () => !(await traces(page)).includes(SECRET));
+  },
+
+  /** After a logout on a second member, the button Back finds no login on the first one, however the user has left it. */
+  async logoutOnOtherMember({ page, ownCluster }) {
+    const { members: [member, second] } = await ownCluster(STABLE_LEADER);
+    const { logins } = await startWithSecret(() => member);
+    const follow = name => () => page.getByRole('link', { name, exact: true }).click();
+    const routes = {
+      'a link': follow(second.url),
+      'the address bar': () => page.goto(`${second.url}/ui#/cluster`),
+    };
+    await open(page, member, '');
+    for (const [route, leave] of Object.entries(routes)) {
+      await logIn(page, USER);
+      await open(page, member, `#/value/${KEY}`);
+      await shows(page, `${SECRET}-value`);
+      await open(page, member, '#/cluster');
+      await leave();
+      await arrives(page, `${second.url}/ui#/cluster`);
+      await logIn(page, USER);
+      await button(page, 'Log out').click();
+      await loginDialog(page).waitFor();
+      if (route === 'a link') assert.deepEqual(await logins(), []);
+      for (let steps = 0; steps < 2; steps++) {
+        await page.goBack();
+        await loginDialog(page).waitFor();
+        await until(`a URL without the key after ${route}`, () => !page.url().includes(SECRET));
+        await assertNoTraces(page, route);
+      }
+      assert.ok(page.url().startsWith(member.url));
+    }
+
+    // The banner of an outage also has links.
+    await logIn(page, USER);
+    await knowsMembers(page);
+    await member.kill();
+    await follow('node2')();
+    await arrives(page, url => url.origin === second.url);
+    member.start();
+    await member.ready();
+    await open(page, member, '');
+    await loginDialog(page).waitFor();
+    await assertNoTraces(page, 'after an outage');
+  },
+
+  /** An editor from before authentication was enabled does not survive a login. */
+  async editorBeforeAuthentication({ page, alone }) {
+    const member = await alone();
+    await put(member, 'key', `${SECRET}-value`);
+    await open(page, member, '#/edit/key');
+    await button(page, 'Save over').waitFor();
+    await area(page).fill(`${SECRET}-edit`);
+    await startWithSecret(() => member);
+    await loginDialog(page).waitFor();
+    const warning = await loginDialog(page).textContent();
+    await logIn(page, 'bob');
+    await tree(page).getByRole('button', { name: 'team/' }).waitFor();
+    await assertNoTraces(page, 'after the login');
+    assert.match(warning, /A login discards your unsaved edit/);
   },
 
   /** An interrupted edit is hidden with all other data, and the dialog gives the reason. Another user does not get the edit. */

@@ -8,7 +8,8 @@ import { until } from './members.mjs';
 /** URL fragments, each with an optional button or action. */
 const VIEWS = [['#/keys'], ['#/folder/looks/'], ['#/folder/looks/', 'Delete folder'], ['#/value/looks/config'], ['#/value/looks/config', 'Delete'], ['#/edit/looks/config'],
   ['#/new/looks/'], ['#/history/looks/config'], ['#/find/looks'], ['#/leases'], ['#/usage/looks/'], ['#/cluster'], ['#/cluster', 'Add member'], ['#/keys', 'Keyboard'],
-  ['#/locks'], ['#/users'], ['#/users', 'Edit… looks'], ['#/roles'], ['#/roles', 'Edit… looks'], ['#/tokens'], ['#/tokens', 'New token'], ['#/edit/looks/config', conflict]];
+  ['#/locks'], ['#/users'], ['#/users', 'Edit… looks'], ['#/roles'], ['#/roles', 'Edit… looks'], ['#/tokens'], ['#/tokens', 'New token'], ['#/edit/looks/config', conflict],
+  ['#/value/looks/config', revision]];
 /** The sample has each width in one theme. */
 const SAMPLED_WIDTHS = { light: [1440], dark: [320, 390] };
 const RULES = ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa', 'best-practice'];
@@ -19,6 +20,12 @@ async function conflict(page, put) {
   await area(page).fill('{"port":82}');
   await put('config', `{"port":83,"hosts":["a","b"],"on":true,"at":${Date.now()}}`);
   await shows(page, /Conflict: the key was modified/);
+}
+
+/** Opens the revision of the displayed value. */
+async function revision(page) {
+  await page.getByRole('link', { name: /^revision / }).click();
+  await page.locator('.diff').waitFor();
 }
 
 /** Returns a condition: no request is in flight, apart from watches, and the last response has been rendered without a further request. */

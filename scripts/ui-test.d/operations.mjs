@@ -4,10 +4,10 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdirSync } from 'node:fs';
 
-import { button, logIn, open, opensWith, put, read, shows, STABLE_LEADER, startWithUsers } from './helpers.mjs';
+import { button, grant, logIn, open, opensWith, put, read, send, shows, STABLE_LEADER, startWithUsers } from './helpers.mjs';
 import { freePairs, until } from './members.mjs';
 
-/** Milliseconds. After one slow response, the list of locks waits up to 30 s before it reloads. */
+/** Milliseconds. After one slow response, the list of locks waits ten times as long before it reloads. */
 const LOCKS_TIMEOUT = 50000;
 
 const json = async (member, path) => (await fetch(`${member.url}${path}`)).json();
@@ -295,6 +295,25 @@ export const operations = {
     await shows(page, '1 held, 0 waiters.');
     await fetch(`${member.url}/v1/kv?prefix=locks/`, { method: 'DELETE' });
     await shows(page, 'No lock matches the prefix locks/');
+  },
+
+  /** Each waiter can be seen, also next to a nested lock and after the 100 waiters that the API reports. A leased key with data is no waiter. */
+  async longQueue({ page, alone }) {
+    const member = await alone();
+    const acquire = (name, id) => send(`${member.url}/v1/locks/${name}?ttl=1h&wait=1ms&keep_place=true`, { method: 'POST', headers: { 'idempotency-key': id } });
+    for (const name of ['app/job', 'app/job/sub']) await acquire(name, name);
+    await Promise.all(Array.from({ length: 102 }, (_, at) => acquire('app/job', `waiter-${at}`)));
+    const lease = await grant(member);
+    for (const name of ['abc', BigInt(lease).toString(16)]) await put(member, `app/job/${name}`, '', `?lease=${lease}`);
+    await open(page, member, '#/locks');
+    await page.getByRole('link', { name: 'and 98 more' }).click();
+    await page.getByRole('cell', { name: 'waiter 100', exact: true }).waitFor();
+    await button(page, 'Next page').click();
+    await shows(page, '101 to 103 of 103');
+    await button(page, 'Remove… waiter 103 of').click();
+    await button(page.getByRole('dialog'), 'Remove').click();
+    await shows(page, '101 to 102 of 102');
+    assert.equal(await read(member, `app/job/${BigInt(lease).toString(16)}`), undefined);
   },
 
   /** The lock of the command line shows its process. */

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 
-import { arrives, button, grant, load, logIn, metcd, open, put, read, send, shows, startWithUsers } from './helpers.mjs';
+import { arrives, button, grant, load, logIn, metcd, open, PASSWORD, put, read, send, shows, startWithUsers } from './helpers.mjs';
 import { until } from './members.mjs';
 
 /** Excludes the text for screen readers, which can still have an earlier result. */
@@ -261,7 +261,30 @@ export const undo = {
     for (const [at, value] of values.entries()) assert.equal((await read(member, `app/${at}`)).value, value);
   },
 
-  /** The Undo of one key that had a lease requires the user to select an expiry. */
+  /** The Undo of one key restores it after a compaction, needs only the permission for that key, and overwrites no newer value. */
+  async undoOneKey({ page, alone }) {
+    const { member, auth, root, as } = await startWithUsers(alone);
+    await auth('PUT', '/roles/one', { permissions: [{ access: 'readwrite', key: 'greeting' }] });
+    await auth('PUT', '/users/bob', { roles: ['one'], password: PASSWORD });
+    await open(page, member, '#/value/greeting');
+    await logIn(page, 'bob');
+    const compact = async () => {
+      const revision = Number((await as(root, 'PUT', '/greetings', '')).headers.get('metcd-revision'));
+      assert.ok((await as(root, 'POST', '/v1/compact', JSON.stringify({ revision }))).ok);
+    };
+    for (const [meanwhile, result, value] of [[compact, 'Restored 1 of 1 key.', 'hello'], [() => as(root, 'PUT', '/greeting', 'newer'), 'got a newer value', 'newer']]) {
+      await button(page, 'Delete…').click();
+      await button(page.getByRole('dialog'), 'Delete').click();
+      await shows(page, 'The key was deleted');
+      await meanwhile();
+      await button(page, 'Undo').click();
+      await shows(notifications(page), result);
+      assert.equal(await (await as(root, 'GET', '/greeting')).text(), value);
+      await page.locator('main :not(.old) > pre', { hasText: value }).waitFor();
+    }
+  },
+
+  /** Undo skips one key that had a lease. Its restore from the history requires the user to select an expiry. */
   async undoLeasedKey({ page, alone }) {
     const member = await alone();
     const lease = await grant(member);
@@ -270,7 +293,11 @@ export const undo = {
       await open(page, member, `#/value/${key}`);
       await button(page, 'Delete').click();
       await button(page.getByRole('dialog'), 'Delete').click();
-      await page.getByRole('link', { name: 'Undo' }).click();
+      await button(page, 'Undo').click();
+      await shows(report(page), 'Skipped 1 key that had a lease');
+      await report(page).getByRole('link', { name: key }).click();
+      await button(report(page), 'Dismiss').click();
+      await page.getByRole('link', { name: 'Restore' }).click();
       await button(page, 'Save as a new key').click();
       await shows(page, 'Not saved: select an option under “Expires”');
       assert.equal(await read(member, key), undefined);

@@ -4,17 +4,15 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::future::pending;
-use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::FutureExt as _;
 use metcd_client::{Client, ClientError, Condition, KeyValue, PutOptions};
 use rustix::process::Signal;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::notice::{Notice, RETRY};
+use super::notice::Notice;
 use super::supervisor::{End, SIGNALS, Supervisor};
 use crate::cli::CliError;
 use crate::cli::client::Session;
@@ -25,6 +23,8 @@ use crate::cli::io::watchdog::Watchdog;
 
 /// Longest pause between two checks.
 const CHECK_PAUSE: Duration = Duration::from_secs(2);
+/// Limits the writes if another client changes the key each time.
+const WRITE_PAUSE: Duration = Duration::from_millis(250);
 /// Time for the deletion at the end. It covers an election.
 const DELETE_WITHIN: Duration = Duration::from_secs(2);
 /// Time after which the wait for a change of the key starts again.
@@ -41,7 +41,8 @@ const PERMISSION_DENIED: Option<&str> = Some("permission_denied");
      a missing permission, is retried too, but ends the command if the key was never written.\n\n\
      A new instance takes over the key. The older one writes it again only if it is deleted or has no lease. Instances that share a key \
      need the permission readwrite.\n\n\
-     At the end, the key is deleted before the program is stopped. During an outage, metcd waits at most 2 s for that. {SIGNALS}"
+     At the end, the key is deleted before the program is stopped. During an outage, metcd waits at most 2 s for that. Ctrl-C at a \
+     terminal, and systemd without KillMode=mixed, signal the program at once. {SIGNALS}"
 ))]
 pub(crate) struct RegisterArgs {
     /// The key.
@@ -75,11 +76,12 @@ pub(crate) async fn run(session: &Session, args: &RegisterArgs) -> Result<(), Cl
         args,
         lease: Cell::new(None),
         was_written: Cell::new(false),
+        lost: Notify::new(),
     };
     let supervisor = (!args.command.is_empty()).then(|| Supervisor::new(args.grace));
     // A process that starts after the program would be stopped with it.
     let check = args.check.as_deref().map(|script| (script, Watchdog::start()));
-    let Some(supervisor) = supervisor else {
+    let Some(mut supervisor) = supervisor else {
         let result = tokio::select! {
             biased;
             _ = interrupted() => Ok(()),
@@ -88,15 +90,10 @@ pub(crate) async fn run(session: &Session, args: &RegisterArgs) -> Result<(), Cl
         registration.leave().await;
         return result;
     };
-    let mut termination = pin!(supervisor.termination());
-    if let Some(number) = termination.as_mut().now_or_never() {
-        return Err(CliError::Interrupted(number));
-    }
     let mut running = supervisor.start(&args.command, |_| {})?;
     let end = tokio::select! {
         biased;
-        number = termination => End::Signal(number),
-        ended = running.wait() => ended.map_or_else(End::Error, End::Exit),
+        end = supervisor.end(&mut running) => end,
         error = registration.maintain(check) => End::Error(error),
     };
     registration.leave().await;
@@ -123,6 +120,8 @@ struct Registration<'a> {
     /// Kept until the cluster reports its end. A `KeptLease` is revoked in an outage, which would delete a key that has survived it.
     lease: Cell<Option<u64>>,
     was_written: Cell<bool>,
+    /// Reports a lost lease, which the watch on a hung member would show late.
+    lost: Notify,
 }
 
 impl Registration<'_> {
@@ -150,6 +149,7 @@ impl Registration<'_> {
                 }
                 tokio::select! {
                     _ = health.wait_for(|is_healthy| !is_healthy) => {}
+                    never = self.renew() => match never {},
                     error = self.hold() => return error.into(),
                 }
             }
@@ -170,120 +170,91 @@ impl Registration<'_> {
         let mut notice = Notice::default();
         loop {
             let begun = Instant::now();
-            let attempt = async {
-                if self.lease.get().is_none() {
-                    let id = self.client.grant_lease(self.args.ttl).await?.id.parse();
-                    self.lease.set(Some(
-                        id.map_err(|_| ClientError::Protocol("the lease ID is not a number".to_owned()))?,
-                    ));
+            match self.write_and_wait(&mut notice).await {
+                Ok(()) => {}
+                Err(error) if error.code() == LEASE_NOT_FOUND => {
+                    self.lease.set(None);
+                    notice.report("lease", &format!("the lease of {} is lost, registering again", self.name));
                 }
-                let lease = self.lease.get().unwrap_or_default();
-                tokio::select! {
-                    error = self.renew(lease) => Err::<Infallible, _>(error),
-                    error = self.keep_key(lease, &mut notice) => Err(error),
-                }
-            };
-            let Err(error) = attempt.await;
-            if error.code() == LEASE_NOT_FOUND {
-                self.lease.set(None);
-                notice.report("lease", &format!("the lease of {} is lost, registering again", self.name));
-                sleep_until(begun + RETRY).await;
-            } else if self.is_fatal(&error) {
-                return error;
-            } else {
-                notice.retry(&format!("cannot register {}", self.name), error).await;
+                Err(error) if !self.was_written.get() && !self.client.can_recover(&error) => return error,
+                Err(error) => notice.retry(&format!("cannot register {}", self.name), error).await,
             }
+            sleep_until(begun + WRITE_PAUSE).await;
         }
     }
 
-    fn is_fatal(&self, error: &ClientError) -> bool {
-        !self.was_written.get() && !self.client.can_recover(error)
-    }
-
-    /// Renews the lease until it is lost.
-    async fn renew(&self, lease: u64) -> ClientError {
+    /// Renews the current lease.
+    async fn renew(&self) -> Infallible {
         let client = self.client.clone().with_timeout(self.interval().min(self.client.timeout()));
         let mut notice = Notice::default();
         loop {
             let sent = Instant::now();
-            match client.keep_lease_alive(&lease.to_string()).await {
-                Ok(_) => {
-                    notice.resolve(&format!("the lease of {} is renewed", self.name));
-                    sleep_until(sent + self.interval()).await;
-                }
-                Err(error) if error.code() == LEASE_NOT_FOUND => return error,
-                Err(error) => {
-                    let effect = format!("cannot renew the lease of {}", self.name);
-                    let _ = timeout(self.interval() / 3, notice.retry(&effect, error)).await;
+            if let Some(lease) = self.lease.get() {
+                match client.keep_lease_alive(&lease.to_string()).await {
+                    Ok(_) => notice.resolve(&format!("the lease of {} is renewed", self.name)),
+                    Err(error) if error.code() == LEASE_NOT_FOUND => self.lost.notify_waiters(),
+                    Err(error) => {
+                        let effect = format!("cannot renew the lease of {}", self.name);
+                        let _ = timeout(self.interval() / 3, notice.retry(&effect, error)).await;
+                        continue;
+                    }
                 }
             }
-        }
-    }
-
-    /// Writes the key whenever that is necessary, until the lease is lost.
-    async fn keep_key(&self, lease: u64, notice: &mut Notice) -> ClientError {
-        loop {
-            let begun = Instant::now();
-            match self.write_and_wait(lease, notice).await {
-                Err(error) if error.code() == LEASE_NOT_FOUND || self.is_fatal(&error) => return error,
-                Err(error) => notice.retry(&format!("cannot register {}", self.name), error).await,
-                // The pause limits the writes if another client changes the key each time.
-                Ok(()) => sleep_until(begun + RETRY).await,
-            }
+            sleep_until(sent + self.interval()).await;
         }
     }
 
     /// Writes the key if necessary, and waits for its next change.
-    async fn write_and_wait(&self, lease: u64, notice: &mut Notice) -> Result<(), ClientError> {
-        let is_own = |kv: &KeyValue| kv.lease == Some(lease);
+    async fn write_and_wait(&self, notice: &mut Notice) -> Result<(), ClientError> {
+        let lease = match self.lease.get() {
+            Some(lease) => lease,
+            None => (self.client.grant_lease(self.args.ttl).await?.id.parse())
+                .map_err(|_| ClientError::Protocol("the lease ID is not a number".to_owned()))?,
+        };
+        self.lease.set(Some(lease));
+        let (is_own, value) = (|kv: &KeyValue| kv.lease == Some(lease), bytes(&self.args.value));
+        let write = async |condition| {
+            let options = PutOptions {
+                lease: Some(lease),
+                condition,
+                ..PutOptions::default()
+            };
+            self.client.put_with(self.key, value.to_vec(), &options).await
+        };
+        // A user who can only write sees no revision.
         let revision = match self.client.get(self.key).await {
-            Ok(Some(kv)) if is_own(&kv) && kv.value == bytes(&self.args.value) => self.note_write(notice, kv.mod_revision),
+            Ok(Some(kv)) if is_own(&kv) && kv.value == value => Some(kv.mod_revision),
             // Otherwise, two instances would replace each other continuously.
             Ok(Some(kv)) if !is_own(&kv) && kv.lease.is_some() && self.was_written.get() => {
                 notice.report("other", &format!("another instance has {}, waiting for its end", self.name));
-                kv.mod_revision
+                return self.wait(kv.mod_revision).await;
             }
-            Ok(kv) => {
-                let unchanged = kv.map_or(Condition::Absent, |kv| Condition::Revision(kv.mod_revision));
-                match self.write(lease, unchanged).await {
-                    Err(error) if error.code() == Some("precondition_failed") => return Ok(()),
-                    result => self.note_write(notice, result?),
-                }
-            }
-            // A user who can only write sees no key, but can see that its lease has none.
-            Err(error) if error.code() == PERMISSION_DENIED => {
-                match self.client.lease(&lease.to_string()).await {
-                    Ok(seen) if seen.keys.is_empty() && seen.keys_base64.is_empty() => {
-                        self.note_write(notice, self.write(lease, Condition::Always).await?);
-                    }
-                    Err(error) if error.code() != PERMISSION_DENIED => return Err(error),
-                    _ => self.was_written.set(true),
-                }
-                sleep(self.interval()).await;
-                return Ok(());
-            }
+            Ok(kv) => match write(kv.map_or(Condition::Absent, |kv| Condition::Revision(kv.mod_revision))).await {
+                Err(error) if error.code() == Some("precondition_failed") => return Ok(()),
+                result => Some(result?.revision),
+            },
+            // Such a user can see that the lease has no key.
+            Err(error) if error.code() == PERMISSION_DENIED => match self.client.lease(&lease.to_string()).await {
+                Ok(seen) if seen.keys.is_empty() && seen.keys_base64.is_empty() => write(Condition::Always).await.map(|_| None)?,
+                Err(error) if error.code() != PERMISSION_DENIED => return Err(error),
+                _ => None,
+            },
             Err(error) => return Err(error),
         };
-        self.client.wait(self.key, Some(revision), LONG_WAIT).await.map(drop)
-    }
-
-    async fn write(&self, lease: u64, condition: Condition) -> Result<u64, ClientError> {
-        let options = PutOptions {
-            lease: Some(lease),
-            condition,
-            ..PutOptions::default()
-        };
-        Ok(self
-            .client
-            .put_with(self.key, bytes(&self.args.value).to_vec(), &options)
-            .await?
-            .revision)
-    }
-
-    fn note_write(&self, notice: &mut Notice, revision: u64) -> u64 {
         self.was_written.set(true);
         notice.resolve(&format!("{} is registered", self.name));
-        revision
+        match revision {
+            Some(revision) => self.wait(revision).await?,
+            None => sleep(self.interval()).await,
+        }
+        Ok(())
+    }
+
+    async fn wait(&self, revision: u64) -> Result<(), ClientError> {
+        tokio::select! {
+            waited = self.client.wait(self.key, Some(revision), LONG_WAIT) => waited.map(drop),
+            () = self.lost.notified() => Ok(()),
+        }
     }
 
     /// Revokes the lease. A lease without renewals would last for a whole TTL after an outage.
@@ -306,11 +277,8 @@ impl Registration<'_> {
 
     async fn leave(&self) {
         if let Err(error) = self.withdraw(&self.client.clone().with_timeout(DELETE_WITHIN)).await {
-            warn(&format!(
-                "warning: cannot delete {}, which expires with its TTL: {}",
-                self.name,
-                CliError::from(error)
-            ));
+            let (name, error) = (&self.name, CliError::from(error));
+            warn(&format!("warning: cannot delete {name}, which expires with its TTL: {error}"));
         }
     }
 }

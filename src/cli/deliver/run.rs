@@ -3,12 +3,10 @@
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt as _;
-use std::pin::pin;
 use std::process::Command;
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::FutureExt as _;
 use futures_util::future::{select_all, try_join_all};
 use metcd_client::watch::{Message, Watch, WatchOptions};
 use metcd_client::{Client, ClientError};
@@ -16,13 +14,13 @@ use rustix::fs::{Access, access};
 use tokio::time::sleep;
 
 use super::notice::Notice;
-use super::supervisor::{End, SIGNALS, Supervisor};
+use super::supervisor::{SIGNALS, Supervisor};
 use super::variables::{self, Variables};
-use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, duration, prefix};
 use crate::cli::io::output::warn;
 use crate::cli::io::process::cannot_run;
+use crate::cli::{CliError, directory};
 
 /// Delay between a change and the next read. It limits the reads of a busy prefix.
 const SETTLE: Duration = Duration::from_millis(200);
@@ -39,7 +37,7 @@ const SETTLE: Duration = Duration::from_millis(200);
      Without --restart, the program replaces metcd. With it, an outage, a lost permission or an invalid state leaves the program running. {SIGNALS}"
 ))]
 pub(crate) struct RunArgs {
-    /// Pass all keys with this prefix. Repeatable: a later prefix overrides an earlier one.
+    /// Pass all keys with this prefix, which ends with a separator. Repeatable: a later prefix overrides an earlier one.
     #[arg(long = "prefix", value_name = "PREFIX", required = true)]
     prefixes: Vec<OsString>,
     /// Convert the names to uppercase.
@@ -57,6 +55,7 @@ pub(crate) struct RunArgs {
 }
 
 pub(crate) async fn run(session: &Session, args: &RunArgs) -> Result<(), CliError> {
+    args.prefixes.iter().map(bytes).try_for_each(directory::check_prefix)?;
     let mut variables = args.read(&session.client).await??;
     if !args.restart {
         let words = args.words(&variables)?;
@@ -66,27 +65,18 @@ pub(crate) async fn run(session: &Session, args: &RunArgs) -> Result<(), CliErro
     }
     // A lagging member could return older variables.
     let client = session.linearizable().client;
-    let supervisor = Supervisor::new(args.grace);
-    let mut termination = pin!(supervisor.termination());
+    let mut supervisor = Supervisor::new(args.grace);
     loop {
-        if let Some(number) = termination.as_mut().now_or_never() {
-            return Err(CliError::Interrupted(number));
-        }
         let mut running = supervisor.start(&args.words(&variables)?, |command| {
             command.arg0(&args.command[0]).envs(&variables);
         })?;
-        let end = tokio::select! {
+        variables = tokio::select! {
             biased;
-            number = &mut termination => End::Signal(number),
-            ended = running.wait() => End::Exit(ended?),
-            changed = next_variables(&client, args, &variables) => {
-                warn("the variables have changed, restarting the program");
-                supervisor.stop(&mut running).await?;
-                variables = changed;
-                continue;
-            }
+            end = supervisor.end(&mut running) => return supervisor.finish(running, end).await,
+            changed = next_variables(&client, args, &variables) => changed,
         };
-        return supervisor.finish(running, end).await;
+        warn("the variables have changed, restarting the program");
+        supervisor.stop(&mut running).await?;
     }
 }
 

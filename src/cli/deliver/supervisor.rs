@@ -3,8 +3,10 @@
 use std::cell::RefCell;
 use std::ffi::OsString;
 use std::process::Command;
+use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::{FutureExt as _, LocalBoxFuture};
 use rustix::process::Signal;
 
 use crate::cli::CliError;
@@ -26,27 +28,42 @@ pub(super) enum End {
 pub(super) struct Supervisor {
     grace: Duration,
     watchdog: Option<Watchdog>,
-    current: RefCell<Option<Family>>,
+    current: Rc<RefCell<Option<Family>>>,
+    termination: LocalBoxFuture<'static, u8>,
 }
 
 impl Supervisor {
     /// Must precede all other child processes, or orphans are not adopted.
     pub(super) fn new(grace: Duration) -> Supervisor {
         adopt_orphans();
-        let (watchdog, current) = (Watchdog::start(), RefCell::default());
-        Supervisor { grace, watchdog, current }
+        let current = Rc::new(RefCell::new(None));
+        let family = Rc::clone(&current);
+        Supervisor {
+            grace,
+            watchdog: Watchdog::start(),
+            current,
+            termination: termination(interrupted(), move || family.borrow().iter().for_each(Family::hang_up)).boxed_local(),
+        }
     }
 
-    /// Resolves to the signal that ends the program. Its first poll must precede the start, so that a signal cannot orphan the program.
-    pub(super) async fn termination(&self) -> u8 {
-        termination(interrupted(), || self.current.borrow().iter().for_each(Family::hang_up)).await
-    }
-
-    pub(super) fn start(&self, words: &[OsString], configure: impl FnOnce(&mut Command)) -> Result<Running, CliError> {
+    pub(super) fn start(&mut self, words: &[OsString], configure: impl FnOnce(&mut Command)) -> Result<Running, CliError> {
+        // The first poll installs the handlers, so that a signal cannot orphan the program.
+        if let Some(number) = self.termination.as_mut().now_or_never() {
+            return Err(CliError::Interrupted(number));
+        }
         let running = spawn(words, configure)?;
         self.watchdog.iter().for_each(|watchdog| watchdog.guard(running.family()));
         self.current.replace(Some(running.family().clone()));
         Ok(running)
+    }
+
+    /// Waits for a signal or for the exit of the program. Cancel safe.
+    pub(super) async fn end(&mut self, running: &mut Running) -> End {
+        tokio::select! {
+            biased;
+            number = &mut self.termination => End::Signal(number),
+            ended = running.wait() => ended.map_or_else(End::Error, End::Exit),
+        }
     }
 
     pub(super) async fn stop(&self, running: &mut Running) -> Result<Ended, CliError> {

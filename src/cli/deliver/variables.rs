@@ -9,8 +9,8 @@ use rustix::process::{Resource, getrlimit};
 use tokio::time::timeout;
 
 use crate::cli::CliError;
-use crate::cli::client::args::{bytes, prefix_flag};
-use crate::cli::io::output::{argument, size};
+use crate::cli::client::args::{bytes, prefix_flag, wildcard_hint};
+use crate::cli::io::output::argument;
 
 /// Linux's limit for `NAME=VALUE` and its final NUL.
 const MAX_VARIABLE: usize = 128 << 10;
@@ -26,7 +26,7 @@ pub(super) async fn read(
     uppercase: bool,
     command: &[OsString],
 ) -> Result<Result<Variables, CliError>, ClientError> {
-    let mut environment = Environment::new(uppercase, command);
+    let (mut variables, mut free) = (Variables::new(), free_bytes(command));
     let mut options = ListOptions::default();
     // The winning prefix comes first, so that overridden values need no memory and no validation.
     for prefix in prefixes.iter().rev().map(bytes) {
@@ -39,78 +39,49 @@ pub(super) async fn read(
             timeout: client.timeout(),
             outcome: Outcome::NotApplied,
         };
-        while let Some(kv) = timeout(client.timeout(), scan.next()).await.map_err(silent)?? {
-            if let Err(message) = environment.add(prefix, kv, &mut keys) {
-                return Ok(Err(CliError::Failed(message)));
-            }
+        while let Some(KeyValue { key, value, .. }) = timeout(client.timeout(), scan.next()).await.map_err(silent)?? {
+            let name = name_of(key.get(prefix.len()..).unwrap_or_default(), uppercase);
+            let length = name.len() + 1 + value.len();
+            let why = if name.is_empty() && value.is_empty() {
+                // Consul stores a folder as such a key.
+                continue;
+            } else if name.is_empty() {
+                "it has no name after its prefix. Rename it, or use a shorter prefix"
+            } else if let Some(other) = keys.insert(name.clone(), key.clone()) {
+                &format!("{} also has the name {name}. Rename one of them", argument(&other))
+            } else if variables.contains_key(&name) {
+                continue;
+            } else if value.contains(&0) {
+                "its value contains a NUL byte. Encode the value, or use `metcd mirror`"
+            } else if length >= MAX_VARIABLE {
+                "it exceeds the system's limit of 128 KiB. Use `metcd mirror` for large values"
+            } else if cost(length) > free {
+                "all variables exceed the system's limit (`getconf ARG_MAX`). Select fewer keys, or use `metcd mirror`"
+            } else {
+                free -= cost(length);
+                variables.insert(name, OsString::from_vec(value));
+                continue;
+            };
+            let message = format!("the key {} cannot be a variable: {why}", argument(&key));
+            return Ok(Err(CliError::Failed(message)));
         }
         if keys.is_empty() {
-            let flag = prefix_flag(prefix);
-            return Ok(Err(CliError::NotMet(format!("{flag} has no keys: correct it, or write a key"))));
+            let (flag, hint) = (prefix_flag(prefix), wildcard_hint(prefix));
+            let hint = hint.as_deref().unwrap_or("correct it, or write a key");
+            return Ok(Err(CliError::NotMet(format!("{flag} has no keys: {hint}"))));
         }
     }
-    Ok(Ok(environment.variables))
+    Ok(Ok(variables))
 }
 
-/// Predicts the limits of `execve`, because a restart must not stop a program whose successor cannot start.
-struct Environment {
-    uppercase: bool,
-    variables: Variables,
-    /// The size of the variables, the inherited variables and the command.
-    used: usize,
-    limit: usize,
-    /// The size of each inherited variable, which a key can replace.
-    inherited: HashMap<Vec<u8>, usize>,
-}
-
-impl Environment {
-    fn new(uppercase: bool, command: &[OsString]) -> Environment {
-        let inherited = std::env::vars_os().map(|(name, value)| (bytes(&name).to_vec(), cost(name.len() + 1 + value.len())));
-        let inherited: HashMap<_, _> = inherited.collect();
-        let stack = getrlimit(Resource::Stack).current.and_then(|bytes| usize::try_from(bytes).ok());
-        let most = if cfg!(target_os = "linux") { 6 << 20 } else { 1 << 20 };
-        Environment {
-            uppercase,
-            variables: Variables::new(),
-            used: RESERVE + inherited.values().sum::<usize>() + command.iter().map(|word| cost(word.len())).sum::<usize>(),
-            limit: stack.map_or(most, |stack| stack / 4).clamp(MAX_VARIABLE, most),
-            inherited,
-        }
-    }
-
-    /// `keys` has the key of each name in this prefix.
-    fn add(&mut self, prefix: &[u8], KeyValue { key, value, .. }: KeyValue, keys: &mut HashMap<String, Vec<u8>>) -> Result<(), String> {
-        let invalid = |why: &str| Err(format!("the key {} cannot be a variable: {why}", argument(&key)));
-        let name = name_of(key.get(prefix.len()..).unwrap_or_default(), self.uppercase);
-        match (name.is_empty(), value.is_empty()) {
-            // Consul stores a folder as such a key.
-            (true, true) => return Ok(()),
-            (true, false) => return invalid("it has no name after its prefix. Rename it, or use a shorter prefix"),
-            (false, _) => {}
-        }
-        if let Some(other) = keys.insert(name.clone(), key.clone()) {
-            return invalid(&format!("{} also has the name {name}. Rename one of them", argument(&other)));
-        }
-        if self.variables.contains_key(&name) {
-            return Ok(());
-        }
-        let length = name.len() + 1 + value.len();
-        if value.contains(&0) {
-            return invalid("its value contains a NUL byte. Encode the value, or use `metcd mirror`");
-        }
-        if length >= MAX_VARIABLE {
-            return invalid("it exceeds the system's limit of 128 KiB. Use `metcd mirror` for large values");
-        }
-        self.used = self.used + cost(length) - self.inherited.get(name.as_bytes()).unwrap_or(&0);
-        if self.used > self.limit {
-            let limit = size(self.limit as u64);
-            return invalid(&format!(
-                "all variables exceed the system's limit of {limit}. Select fewer keys, or use `metcd mirror`"
-            ));
-        }
-        self.variables.insert(name, OsString::from_vec(value));
-        Ok(())
-    }
+/// Returns the size that `execve` accepts for further variables. A restart must not stop a program whose successor cannot start.
+fn free_bytes(command: &[OsString]) -> usize {
+    let stack = getrlimit(Resource::Stack).current.and_then(|bytes| usize::try_from(bytes).ok());
+    let most = if cfg!(target_os = "linux") { 6 << 20 } else { 1 << 20 };
+    let limit = stack.map_or(most, |stack| stack / 4).clamp(MAX_VARIABLE, most);
+    let inherited = std::env::vars_os().map(|(name, value)| name.len() + 1 + value.len());
+    let used: usize = inherited.chain(command.iter().map(|word| word.len())).map(cost).sum();
+    limit.saturating_sub(RESERVE + used)
 }
 
 /// Adds the final NUL and the pointer of a string.

@@ -111,6 +111,8 @@ fn an_invalid_state_is_an_error_before_the_start() {
     for (prefix, code, passage) in [
         ("absent/", 3, "--prefix absent/ has no keys"),
         ("folder/", 3, "--prefix folder/ has no keys"),
+        ("good/*", 3, "* is not a wildcard"),
+        ("twi", 2, "includes its neighbors"),
         ("nul/", 1, "nul/a cannot be a variable: its value contains a NUL"),
         ("unnamed/", 1, "no name after its prefix"),
         ("twice/", 1, "twice/a/b cannot be a variable: twice/a.b also has the name A_B"),

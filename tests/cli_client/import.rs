@@ -242,7 +242,7 @@ fn ttl_is_applied_and_unknown_field_is_rejected() {
         "{\"key\":\"d\",\"value\":\"1\",\"tll\":3}\n",
         "line 1: unknown field `tll`: did you mean `ttl`?",
     );
-    rejects(&server, &[], "{\"key\":\"d\",\"value\":\"1\",\"ttl\":0}\n", "`ttl` is 0");
+    rejects(&server, &[], "{\"key\":\"d\",\"value\":\"1\",\"ttl\":0}\n", "`ttl` is invalid");
     server.fails(3, &["get", "d"]);
 }
 

@@ -227,21 +227,20 @@ fn is_set(value: &Value) -> bool {
 }
 
 /// Parses a number of seconds or a duration such as `30s`.
-pub(super) fn ttl(value: &Value) -> Result<Option<Duration>, String> {
+pub(super) fn ttl(value: &Value) -> Result<Option<Duration>, &'static str> {
+    // No error repeats the text, which can be the end of a secret with an unquoted delimiter.
     let read = match value {
         Value::Null => return Ok(None),
         Value::Number(seconds) => read_duration(&format!("{seconds}s")),
         Value::String(text) if may_have_thousands_separator(text.trim()) => {
-            return Err(format!(
-                "`ttl` is {value}, which can be a fraction or have a thousands separator: remove the separator, or add the unit s"
-            ));
+            return Err("`ttl` can be a fraction or have a thousands separator: remove the separator, or add the unit s");
         }
         Value::String(text) => read_duration_or_seconds(text.trim()),
         Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
     };
     read.filter(|ttl| !ttl.is_zero())
         .map(Some)
-        .ok_or_else(|| format!("`ttl` is {value}: expected seconds or a duration such as \"30s\""))
+        .ok_or("`ttl` is invalid: expected a positive number of seconds, or a duration such as \"30s\"")
 }
 
 /// Detects numbers such as `3.600`.

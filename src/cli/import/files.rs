@@ -12,12 +12,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use encoding_rs::WINDOWS_1252;
 use indicatif::ProgressBar;
 use metcd_client::KeyValue;
 use metcd_setup::config::MAX_VALUE_BYTES;
 
 use super::input::MAX_SETTINGS_BYTES;
 use crate::cli::CliError;
+use crate::cli::changes::show::Keys;
 use crate::cli::client::args::{bytes, read_input};
 use crate::cli::directory::{is_hidden, trimmed_setting};
 use crate::cli::export::{Unit, progress};
@@ -67,7 +69,7 @@ fn check_link(link: &Path, real: &Path, root: &Path) -> Result<(), CliError> {
     let is_visible = |path: &Path| match path.file_name().map_or(&[][..], bytes) {
         [b'.', b'.', ..] => path.with_file_name(DATA).is_symlink(),
         // A ConfigMap can have the file `.env`, with the link `.env -> ..data/.env`.
-        name => !is_hidden(name) || (path == real && is_link_of_data(link)),
+        name => !is_hidden(name) || (path == real && real.file_name() == link.file_name() && is_link_of_data(link)),
     };
     if real.starts_with(root) && real.ancestors().take_while(|path| *path != root).all(is_visible) {
         return Ok(());
@@ -82,6 +84,12 @@ fn check_link(link: &Path, real: &Path, root: &Path) -> Result<(), CliError> {
 
 fn is_link_of_data(path: &Path) -> bool {
     fs::read_link(path).is_ok_and(|target| target == Path::new(DATA).join(path.file_name().unwrap_or_default()))
+}
+
+/// Detects a line in a code page, or in UTF-16 with a byte-order mark, as `echo` writes it in Windows PowerShell.
+fn is_line_of_another_encoding(file: &[u8]) -> bool {
+    let has_ending = file.ends_with(b"\n") || file.ends_with(b"\n\0");
+    has_ending && str::from_utf8(file).is_err() && trimmed_setting(WINDOWS_1252.decode(file).0.as_bytes()).is_some()
 }
 
 impl FileArgs {
@@ -105,8 +113,8 @@ impl FileArgs {
             if real.is_file() {
                 check_link(link, &real, &parent)?;
             // git-sync links to a hidden worktree. No commit can contain its `.git`.
-            } else if !is_checkout(&real)
-                && let Some(checkout) = parent.ancestors().find(|path| is_checkout(path))
+            } else if let Some(checkout) = parent.ancestors().find(|path| is_checkout(path))
+                && !(real.starts_with(checkout) && is_checkout(&real))
             {
                 check_link(link, &real, checkout)?;
             }
@@ -124,6 +132,7 @@ impl FileArgs {
             keys: Vec::new(),
             unread: Unread::default(),
             seen: vec![(source.to_owned(), stamp(&found))],
+            not_utf8: Keys::default(),
             size: 0,
             bar: progress("read", Unit::Keys, 0),
         };
@@ -136,7 +145,13 @@ impl FileArgs {
                 path.display()
             )));
         }
-        result.map(|()| (reader.keys, reader.unread))
+        result?;
+        reader.bar.finish_and_clear();
+        reader.not_utf8.report(
+            "warning",
+            "have one line that is not UTF-8, so they keep their encoding and their line ending: save their files as UTF-8",
+        );
+        Ok((reader.keys, reader.unread))
     }
 }
 
@@ -148,6 +163,8 @@ struct Reader<'a> {
     unread: Unread,
     /// Each path, with the state of its target before the read.
     seen: Vec<(PathBuf, Stamp)>,
+    /// The files that would be settings in UTF-8.
+    not_utf8: Keys,
     size: usize,
     bar: ProgressBar,
 }
@@ -229,10 +246,12 @@ impl Reader<'_> {
         if recognise(&value) == Some(LFS) {
             return Err(unreadable(path, format!("it is {}: {}", LFS.what, LFS.way)));
         }
-        if !self.args.exact
-            && let Some(setting) = trimmed_setting(&value)
-        {
-            value = setting.to_vec();
+        if !self.args.exact {
+            if let Some(setting) = trimmed_setting(&value) {
+                value = setting.to_vec();
+            } else if is_line_of_another_encoding(&value) {
+                self.not_utf8.add(&key);
+            }
         }
         self.keys.push(KeyValue {
             key,

@@ -127,7 +127,8 @@ impl<R: BufRead> Json<R> {
         };
         match self.peek()? {
             Some(b':') => self.input.consume(1),
-            Some(_) => return Err(self.not_json(&format!("expected `:` after {name:?}"))),
+            // The name can be a misplaced value, which can be a secret.
+            Some(_) => return Err(self.not_json("expected `:` after a name")),
             None => return Err(self.truncated()),
         }
         self.peek()?.ok_or_else(|| self.truncated())?;

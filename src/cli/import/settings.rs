@@ -65,7 +65,7 @@ impl InputArgs {
         for (index, earlier, line) in overridden.iter().take(NAMED as usize) {
             let key = shortened(&settings[*index].1.key);
             warn(&format!(
-                "warning: the key {key} is repeated: line {line} overrides line {earlier}, and only the last value is imported"
+                "warning: the key {key} is repeated: line {line} overrides line {earlier}, and only the last value is used"
             ));
         }
         if let further @ 1.. = overridden.len().saturating_sub(NAMED as usize) {

@@ -54,11 +54,11 @@ struct Row {
 impl Row {
     /// Returns the indexes of the non-blank cells.
     fn filled(&self) -> impl Iterator<Item = usize> {
-        self.cells
-            .iter()
-            .enumerate()
-            .filter(|(_, cell)| !cell.trim().is_empty())
-            .map(|(column, _)| column)
+        (0..self.cells.len()).filter(|column| self.has_text(*column))
+    }
+
+    fn has_text(&self, column: usize) -> bool {
+        self.cells.get(column).is_some_and(|cell| !cell.trim().is_empty())
     }
 
     fn column(&self, heading: &str) -> Option<usize> {
@@ -187,6 +187,7 @@ fn entries(header: Option<&Row>, rows: &[Row]) -> Result<Vec<(u64, Entry)>, Inpu
     let (key_column, value_column) = named.unwrap_or_else(|| (first_used(), first_used() + 1));
     let ttl_column = header.and_then(|header| header.column("ttl"));
     let is_unused = |column| column != key_column && column != value_column && Some(column) != ttl_column;
+    let has_heading = |column| header.is_some_and(|header| header.has_text(column));
     // Spreadsheets write the same number of cells in every row. A longer row has an unquoted delimiter in its value.
     let width = header
         .or_else(|| rows.iter().min_by_key(|row| row.cells.len()))
@@ -215,9 +216,9 @@ fn entries(header: Option<&Row>, rows: &[Row]) -> Result<Vec<(u64, Entry)>, Inpu
             ));
         }
         if row.filled().any(is_unused) {
-            if named.is_none() {
+            if named.is_none() || (is_unused(value_column + 1) && !has_heading(value_column + 1) && row.has_text(value_column + 1)) {
                 return Err(invalid(
-                    "a further cell can belong to the value: put the value in double quotes, or give the columns the headings `key` and `value`",
+                    "a further cell can belong to the value: put the value in double quotes, or name each column, as in `key,value,note`",
                 ));
             }
             with_extra.push(row.line);
@@ -227,7 +228,7 @@ fn entries(header: Option<&Row>, rows: &[Row]) -> Result<Vec<(u64, Entry)>, Inpu
             .map(str::trim)
             .filter(|ttl| !ttl.is_empty());
         let entry = Entry {
-            ttl: entry::ttl(&Value::from(ttl)).map_err(|why| invalid(&why))?,
+            ttl: entry::ttl(&Value::from(ttl)).map_err(invalid)?,
             ..Entry::new(key, value)
         };
         entries.push((row.line, entry));

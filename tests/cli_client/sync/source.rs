@@ -25,7 +25,7 @@ fn link(dir: impl AsRef<Path>, links: &[(&str, &str)]) {
 #[test]
 fn only_a_text_file_of_one_line_loses_its_ending_and_an_export_names_such_values() {
     let server = Server::start();
-    let cases: [(&str, &[u8], &[u8]); 12] = [
+    let cases: [(&str, &[u8], &[u8]); 14] = [
         ("lf", b"10\n", b"10"),
         ("crlf", b" 1\t0 \r\n", b" 1\t0 "),
         ("bom", b"\xef\xbb\xbf10\r\n", b"10"),
@@ -38,9 +38,11 @@ fn only_a_text_file_of_one_line_loses_its_ending_and_an_export_names_such_values
         ("protobuf", b"\x08\n", b"\x08\n"),
         ("nul", b"1\0\n", b"1\0\n"),
         ("latin", b"\xe4\n", b"\xe4\n"),
+        ("utf16", b"\xff\xfe1\0\r\0\n\0", b"\xff\xfe1\0\r\0\n\0"),
+        ("binary", b"\xe4\x01\n", b"\xe4\x01\n"),
     ];
     let dir = directory(cases.map(|(name, file, _)| (name, file)));
-    sync_in(&server, &dir, ".").reports(0, &[]);
+    sync_in(&server, &dir, ".").reports(0, &["2 keys (app/latin, app/utf16)", "as UTF-8"]);
     assert_eq!(
         files(&server),
         cases.map(|(name, _, value)| (name.to_owned(), value.to_vec())).into()
@@ -127,7 +129,8 @@ fn a_sync_that_keeps_none_of_more_than_ten_keys_needs_yes() {
 #[test]
 fn a_link_out_of_the_source_or_to_a_hidden_name_needs_a_flag_in_each_mode() {
     let server = Server::start();
-    let outside = directory([("a.env", "a=secret")]);
+    let outside = directory([("a.env", "a=secret"), ("repository/.git", ""), ("repository/a", "secret")]);
+    let repository = format!("{}/repository", name(&outside));
     let checkout = directory([
         (".git/config", "a=secret"),
         ("shared.env", "a=secret"),
@@ -136,6 +139,8 @@ fn a_link_out_of_the_source_or_to_a_hidden_name_needs_a_flag_in_each_mode() {
         ("dots/..env", "a=secret"),
         ("directory/a", "1"),
         ("data/a", "1"),
+        ("false/.env", "a=secret"),
+        ("false/..1/b", "1"),
         ("fine/a", "1"),
         ("fine/real/b.env", "b=1"),
         ("map/..2027/.env", "a=1"),
@@ -151,6 +156,10 @@ fn a_link_out_of_the_source_or_to_a_hidden_name_needs_a_flag_in_each_mode() {
         ("directory/link", name(&outside)),
         ("data/..data", name(&outside)),
         ("linked", name(&outside)),
+        ("other", &repository),
+        ("false/..data", "..1"),
+        ("false/a.env", "..data/a.env"),
+        ("false/..1/a.env", "../.env"),
         ("git", ".git"),
         ("git.env", ".git/config"),
         ("out.env", "linked/a.env"),
@@ -162,7 +171,7 @@ fn a_link_out_of_the_source_or_to_a_hidden_name_needs_a_flag_in_each_mode() {
         ("current", ".worktrees/1"),
     ];
     link(&checkout, &links);
-    for source in "up dot dots directory data linked linked/ linked/. linked/a.env git git.env out.env".split(' ') {
+    for source in "up dot dots directory data linked linked/ linked/. linked/a.env other false/a.env git git.env out.env".split(' ') {
         let start = revision(&server);
         for mode in ["--dry-run", "--check", "--yes"] {
             let done = sync_in(&server, &checkout, &format!("{source} {mode}"));
@@ -258,6 +267,24 @@ fn a_check_prints_values_only_with_patch() {
 }
 
 #[test]
+fn no_error_of_a_check_has_a_value() {
+    let server = Server::start();
+    for (format, bad) in [
+        ("csv", "key,value,ttl\nA,1,secret"),
+        ("csv", "key,value\nA,\"secret"),
+        ("json-map", r#"{"A":"1","secret"}"#),
+        ("json-map", r#"{"A":secret}"#),
+        ("json-map", r#"{"A":["secret"]}"#),
+        ("env", "A=1\nsecret"),
+        ("properties", r"A=\usecret"),
+    ] {
+        let done = server.metcd_with(&["sync", "-", "--prefix=app/", "--check", "--format", format], bad.as_bytes());
+        done.reports(1, &["line "]);
+        assert_lacks(&(done.text() + &done.stderr), &["secr"]);
+    }
+}
+
+#[test]
 fn an_ambiguous_line_writes_nothing_and_its_advised_spelling_is_text() {
     let server = Server::start();
     for (format, bad, spelling, good, value) in [
@@ -269,6 +296,7 @@ fn an_ambiguous_line_writes_nothing_and_its_advised_spelling_is_text() {
         ("csv", "key,value\nA, secret", "\" text\"", "key,value\nA,\" text\"", " text"),
         ("csv", "A,secret", "`key,value`", "key,value\nA,1", "1"),
         ("csv", "B,\nkey,value\nA,secret", "remove it", "key,value\nA,2", "2"),
+        ("csv", "key,value,\nA,secret,5", "name each column", ",key,value,note\n0,A,3,5", "3"),
         ("csv", "A,secret,5", "double quotes", "key,value\nA,\"1,5\"", "1,5"),
     ] {
         for command in [&["import"][..], &["sync", "-"]] {

@@ -25,7 +25,7 @@ use super::client::Session;
 use super::client::args::{bytes, warn_of_wildcard};
 use super::export::{Unit, progress};
 use super::import::{FileArgs, InputArgs, Unread};
-use super::io::output::warn;
+use super::io::output::{Format, warn};
 use super::keys::consent::confirm_prefix;
 use super::keys::kv::shortened;
 use super::keys::undo::{self, Deadline};
@@ -125,6 +125,10 @@ pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliErr
     sync.report.skipped = sync.leased.count;
     sync.leased
         .report("not written", "are attached to a live lease, and a sync never changes such keys");
+    // A table has only the numbers.
+    if matches!(session.format, Format::Table) {
+        sync.report.deleted_keys.report("note", "were deleted");
+    }
     // A closed pipe must not hide the exit code.
     let shown = sync.report.show(&session, is_dry.then_some(&planned));
     match (planned.len() as u64, sync.leased.count) {

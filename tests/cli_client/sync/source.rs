@@ -124,6 +124,7 @@ fn a_sync_that_keeps_none_of_more_than_ten_keys_needs_yes() {
     sync(&server, "a=1", &[]).reports(2, &["11 keys (app/k000, ", "check the prefix", "--yes"]);
     let done: serde_json::Value = serde_json::from_str(&sync(&server, "a=1", &["--yes", "-ojson"]).text()).unwrap();
     assert_eq!((&done["deleted"], &done["first_deleted"][0]), (&json!(11), &json!("app/k000")));
+    sync(&server, "b=1", &["-otable"]).reports(0, &["1 keys (app/a) were deleted"]);
 }
 
 #[test]

@@ -36,7 +36,9 @@ pub(super) struct Retention {
 impl<F> Replica<F> {
     /// Returns whether a compaction should not wait for the next check, because a write may wait for its space.
     pub(super) fn has_new_history_over_budget(&self) -> bool {
+        // The value also grows in a busy cluster, which has no old history to gain.
         self.observed.history_over_budget > self.retention.over_budget
+            && self.revision_at_age(self.options.retain_history_ms) > self.reader.compacted_revision()
     }
 
     pub(super) fn compact_history(&mut self) {

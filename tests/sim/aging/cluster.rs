@@ -44,6 +44,8 @@ pub struct Cluster {
     pub now_ms: u64,
     /// Applies to each member from its next start.
     pub election_ticks: u64,
+    /// Applies to each member from its next start.
+    pub retain_revisions: u64,
     pub history_over_budget: u64,
     members: Vec<Member>,
     /// Source of boot counters, tickets and cluster IDs.
@@ -60,6 +62,7 @@ impl Cluster {
             settings,
             now_ms: 0,
             election_ticks: 10,
+            retain_revisions: u64::MAX,
             history_over_budget: 0,
             members: Vec::new(),
             last_number: 0,
@@ -137,7 +140,7 @@ impl Cluster {
             applies_unsynced: false,
             retain_history_ms: self.settings.retain_history_ms,
             retain_small_history_ms: self.settings.retain_small_history_ms,
-            retain_revisions: u64::MAX,
+            retain_revisions: self.retain_revisions,
             compaction_interval_ms: self.settings.compaction_interval_ms,
             retain_idempotency_ms: self.settings.retain_idempotency_ms,
             own: metcd_core::replica::AdvertisedInfo {

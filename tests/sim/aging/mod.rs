@@ -4,6 +4,7 @@ mod cluster;
 mod leases;
 mod oracle;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use metcd_core::replica::LeaderRequest;
@@ -355,6 +356,25 @@ fn history_over_its_budget_lasts_one_hour() {
     }
     run.idle(22 * MINUTE);
     assert_eq!(run.cluster.reader().compacted_revision(), revisions[2]);
+}
+
+#[test]
+fn busy_cluster_over_its_budget_compacts_once_per_second() {
+    let mut run = with_default_retention(0);
+    run.cluster.retain_revisions = 1;
+    run.cluster.restart(true);
+    let (began_ms, mut compactions) = (run.cluster.now_ms, BTreeSet::new());
+    for _ in 0..50 {
+        run.write(Body::Put(plain_put("key", vec![0])));
+        run.cluster.history_over_budget = run.cluster.reader().revision();
+        run.idle(SECOND / 10);
+        compactions.insert(run.cluster.reader().compacted_revision());
+    }
+    let seconds = (run.cluster.now_ms - began_ms) / SECOND;
+    assert!(
+        (2..=seconds + 2).contains(&(compactions.len() as u64)),
+        "{compactions:?} in {seconds} s"
+    );
 }
 
 /// `AGING_SEEDS` sets the number of runs.

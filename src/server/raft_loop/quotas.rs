@@ -117,14 +117,16 @@ impl NodeShared {
         };
         // This member may not have applied a compaction or a higher quota that the client has seen.
         if self.read_barrier(deadline).await.is_ok() {
-            // A write that can never fit must not cost the history.
-            if growth.fits_without_history(&quotas.usage()) {
-                self.free_old_history(deadline).await;
-            }
-            let Some(growth) = self.reader.growth(body) else { return Ok(()) };
-            match quotas.exceeded(&growth, deadline).await {
-                Some(confirmed) => reason = confirmed,
-                None => return Ok(()),
+            loop {
+                let Some(growth) = self.reader.growth(body) else { return Ok(()) };
+                match quotas.exceeded(&growth, deadline).await {
+                    Some(confirmed) => reason = confirmed,
+                    None => return Ok(()),
+                }
+                // A write that can never fit must not cost the history.
+                if !growth.fits_without_history(&quotas.usage()) || !self.free_old_history(deadline).await {
+                    break;
+                }
             }
         }
         quotas.note_rejection(&reason);

@@ -11,7 +11,7 @@ use metcd_core::resources::history::{Filling, MAX_BUDGET, MEMORY_FACTOR, MIN_AGE
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::NodeShared;
 use crate::transport::Transport;
@@ -110,8 +110,13 @@ pub(crate) async fn follow_history_budget(shared: Arc<NodeShared>, transport: Tr
         return;
     }
     let mut logged = None::<Instant>;
+    let mut began = Instant::now();
+    // The applied index of a count of the quotas, and its budget. An idle leader does not visit each counter again.
+    let mut counted = (0, MAX_BUDGET);
     loop {
-        let _ = timeout(INTERVAL, state.wanted.notified()).await;
+        // The timeout of an unreachable peer is part of the interval, because a write on another follower can wait for the next round.
+        let _ = timeout_at(began + INTERVAL, state.wanted.notified()).await;
+        began = Instant::now();
         // The result is ready before the history gets old.
         if shared.leader() != Some(shared.id) || !shared.has_history_of_age(MIN_AGE / 2) {
             state.exceeded_until.store(0, Ordering::Relaxed);
@@ -120,14 +125,17 @@ pub(crate) async fn follow_history_budget(shared: Arc<NodeShared>, transport: Tr
         let of_peers = budget_of_peers(&shared, &transport).await;
         let member = shared.clone();
         let search = move || {
-            let of_quotas = member.prefix_quotas.usage().history_budget();
+            let usage = member.prefix_quotas.usage();
+            let index = usage.applied_index();
+            let of_quotas = if index == counted.0 { counted.1 } else { usage.history_budget() };
             let budget = member.own_history_budget().min(of_peers).min(of_quotas);
-            (budget, member.reader.revision_for_history_budget(budget))
+            ((index, of_quotas), budget, member.reader.revision_for_history_budget(budget))
         };
         // A leader with an unreadable store reports that itself, and resigns.
-        let Ok((budget_bytes, Ok(revision))) = tokio::task::spawn_blocking(search).await else {
+        let Ok((count, budget_bytes, Ok(revision))) = tokio::task::spawn_blocking(search).await else {
             continue;
         };
+        counted = count;
         let is_early = revision > shared.reader.compacted_revision() && shared.has_history_of_age(OLD);
         if is_early && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             logged = Some(Instant::now());

@@ -1,51 +1,59 @@
 //! The default retention of the history, on members whose data is older than an hour.
 
-use metcd_harness::{Cluster, SOON, Setup, copy_dir, eventually, metcd_path, noise, program, soon, succeeds};
+use std::time::{Duration, Instant};
+
+use metcd_core::state::command::Stamp;
+use metcd_core::wal::WalBatch;
+use metcd_harness::{Cluster, Setup, copy_dir, metcd_path, noise, program, soon, succeeds};
+use metcd_storage::wal;
+use raft::eraftpb::Entry;
 use reqwest::Method;
 use serde_json::json;
-
-use crate::wrong_clock;
 
 const KIB: usize = 1024;
 /// The revision of the value that was deleted.
 const BEFORE_DELETION: u64 = 2;
 
 async fn put(cluster: &Cluster, id: u64, key: &str, bytes: usize) -> u16 {
-    cluster.put(id, key, &noise(bytes)).await.unwrap().as_u16()
+    let key = format!("{key}?timeout=25s");
+    cluster.put(id, &key, &noise(bytes)).await.unwrap().as_u16()
 }
 
-/// Returns a stopped member that has deleted two keys 70 minutes ago. One had 50 KiB.
-async fn aged_member() -> Option<Cluster> {
-    let mut cluster = Cluster::prepare(Setup::of(1)).await;
-    let library = wrong_clock::library("history older than an hour")?;
-    cluster.start_all().await;
+/// Writes a key that needs the space of the old history. A busy machine can outlast the wait, but the write must not fail without one.
+async fn put_after_compaction(cluster: &Cluster, id: u64, key: &str, bytes: usize) {
+    soon("space for the write", async || {
+        let began = Instant::now();
+        let status = put(cluster, id, key, bytes).await;
+        assert!(status < 300 || began.elapsed() >= Duration::from_secs(2), "{status}");
+        status < 300
+    })
+    .await;
+}
+
+/// Returns a stopped member that has deleted two keys at least 70 minutes ago. One had 50 KiB.
+async fn aged_member() -> Cluster {
+    let mut cluster = Cluster::start(Setup::of(1)).await;
     cluster.put_soon(1, "app/secret", "old").await;
     assert_eq!(put(&cluster, 1, "team/report", 50 * KIB).await, 201);
     for key in ["/app/secret", "/team/report"] {
         assert!(cluster.delete(1, key).await.0 < 300);
     }
-    assert_eq!(put(&cluster, 1, "timer?ttl=70m", 1).await, 201);
-    let revision = cluster.status(1).await["revision"].as_u64();
+    let engine = serde_json::from_value(cluster.status(1).await["wal"]["engine"].take()).unwrap();
     cluster.stop(1).await;
 
-    // A member ignores jumps of its clock, so the clock runs fast instead. A long tick makes it accept longer steps.
-    let node = cluster.node(1);
-    let settings = node.values_of("--set");
-    node.set("raft.tick=1s");
-    node.set("limits.header_timeout=10m");
-    node.add_env("LD_PRELOAD", library);
-    node.add_env("FAKETIME", "+0 x400");
-    node.start();
-    eventually("the expiry of the timer", SOON * 3, async || {
-        (cluster.get_json(1, "/status").await?["revision"].as_u64() > revision).then_some(())
-    })
-    .await;
-    let node = cluster.node(1);
-    node.kill();
-    node.add_env("LD_PRELOAD", "");
-    node.drop_args("--set");
-    settings.iter().for_each(|setting| node.set(setting));
-    Some(cluster)
+    // A member ignores jumps of its clock, but continues at the cluster time of its last entry. The first entry dates the last revision.
+    let mut log = wal::open(engine, &cluster.node(1).data_dir.join("wal"), true).unwrap();
+    let found = log.recovered().clone();
+    let entries = [30, 100].into_iter().zip(found.last_index + 1..).map(|(minutes, index)| Entry {
+        index,
+        term: found.hard_state.term,
+        context: Stamp(minutes * 60_000).encode(),
+        ..Entry::default()
+    });
+    let entries = entries.collect();
+    log.append(&WalBatch { entries, hard_state: None }).unwrap();
+    log.close().unwrap();
+    cluster
 }
 
 async fn has_old_value(cluster: &Cluster, id: u64) -> bool {
@@ -85,10 +93,9 @@ async fn start_again(cluster: &mut Cluster, usual: &[String], settings: &[&str])
     cluster.start_member(1).await;
 }
 
-/// The parts share one data directory, because its aging takes long.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_history_survives_restarts_and_yields_to_each_limit() {
-    let Some(mut cluster) = aged_member().await else { return };
+    let mut cluster = aged_member().await;
     let copy = cluster.dir().join("aged");
     copy_dir(&cluster.node(1).data_dir, &copy);
     let usual = cluster.node(1).values_of("--set");
@@ -103,9 +110,8 @@ async fn old_history_survives_restarts_and_yields_to_each_limit() {
     // The burst fits only without the old history.
     start_again(&mut cluster, &usual, &["limits.max_store_bytes=1MiB"]).await;
     assert_old_value_stays(&cluster, 1).await;
-    for (key, bytes) in [("large", 1000 * KIB), ("small", KIB)] {
-        assert_eq!(put(&cluster, 1, key, bytes).await, 201);
-    }
+    assert_eq!(put(&cluster, 1, "large", 1000 * KIB).await, 201);
+    put_after_compaction(&cluster, 1, "small", KIB).await;
     until_compacted(&cluster, 1).await;
 
     // A prefix near its quota matters only if it has history. The last hour stays in any case.
@@ -125,8 +131,8 @@ async fn old_history_survives_restarts_and_yields_to_each_limit() {
     cluster.join(2).await;
     assert_eq!(put(&cluster, 2, "team/video", 1100 * KIB).await, 507);
     assert_old_value_stays(&cluster, 2).await;
-    assert_eq!(put(&cluster, 2, "team/video", 1000 * KIB).await, 201);
-    assert!(!has_old_value(&cluster, 2).await);
+    put_after_compaction(&cluster, 2, "team/video", 1000 * KIB).await;
+    until_compacted(&cluster, 2).await;
     cluster.node(2).kill();
 
     // A new leader keeps the history and its times, until a small member joins.

@@ -9,23 +9,20 @@ pub struct WallClock {
     offset: PathBuf,
 }
 
-/// Finds the multithreaded library of Debian's package for any architecture. Without it, reports that `subject` is not tested.
-pub fn library(subject: &str) -> Option<PathBuf> {
-    let architectures = std::fs::read_dir("/usr/lib").into_iter().flatten();
+/// Finds the multithreaded library of Debian's package for any architecture.
+fn library() -> Option<PathBuf> {
+    let architectures = std::fs::read_dir("/usr/lib").ok()?;
     let below = |directory: std::fs::DirEntry| directory.path().join("faketime/libfaketimeMT.so.1");
-    let library = architectures.flatten().map(below).find(|library| library.exists());
-    if library.is_none() {
-        not_tested(&format!(
-            "{subject}. It needs libfaketime, for example from apt-get install libfaketime"
-        ));
-    }
-    library
+    architectures.flatten().map(below).find(|library| library.exists())
 }
 
 impl WallClock {
     /// Attaches a clock with offset zero to a member before it starts. Returns `None` if libfaketime is not installed.
     pub fn of(cluster: &mut Cluster, id: u64) -> Option<WallClock> {
-        let library = library("a wrong wall clock")?;
+        let Some(library) = library() else {
+            not_tested("a wrong wall clock. It needs libfaketime, for example from apt-get install libfaketime");
+            return None;
+        };
         let clock = WallClock {
             offset: cluster.dir().join(format!("clock{id}")),
         };

@@ -12,7 +12,7 @@ use clap::Args;
 use futures_util::future::try_join_all;
 use indicatif::ProgressBar;
 use metcd_client::v1::lock_of_entry;
-use metcd_client::{Client, ClientError, KeyValue, Range};
+use metcd_client::{Client, ClientError, GetOptions, KeyValue, Range};
 use metcd_setup::config::expand_home;
 use serde::Serialize;
 use serde_json::json;
@@ -122,7 +122,7 @@ async fn write_all(
             bytes += kv.value.len();
             kvs.push(kv);
         }
-        let ttls = remaining_ttls(session, &kvs, &mut shared, args.revision.is_none()).await?;
+        let ttls = remaining_ttls(session, &kvs, &mut shared, revision, args.revision.is_none()).await?;
         for (kv, ttl) in kvs.iter().zip(ttls) {
             writeln!(out, "{}", json_text(&Line { kv, ttl })?).map_err(&unwritable)?;
         }
@@ -155,11 +155,12 @@ enum Expiry {
 /// Returns the remaining seconds of each key that has its own lease. A lock, or a key of a shared lease, is valid only with its owner, so
 /// it gets no TTL. `shared` has the leases that need no further read. `is_latest` is false for an export of an earlier revision.
 ///
-/// Only the leader knows the remaining TTL. A serializable export must work without one, and has the whole TTL, which is never too short.
+/// Only the leader knows the remaining TTL. A serializable export must work without one, and usually has the whole TTL, which is never too short.
 async fn remaining_ttls(
     session: &Session,
     kvs: &[KeyValue],
     shared: &mut HashSet<u64>,
+    revision: u64,
     is_latest: bool,
 ) -> Result<Vec<Option<f64>>, ClientError> {
     let ids: BTreeSet<u64> = kvs.iter().filter_map(lease_of_data).filter(|id| !shared.contains(id)).collect();
@@ -171,20 +172,27 @@ async fn remaining_ttls(
             .filter(|(_, expiry)| matches!(expiry, Expiry::Shared))
             .map(|(id, _)| *id),
     );
-    // A lagging member can lack a live lease, so only a quorum can confirm its end.
-    let client = &session.linearizable().client;
     let ttl = async |kv: &KeyValue| match lease_of_data(kv).and_then(|id| leases.get(&id).copied()) {
         Some(Expiry::In(ttl)) => Ok(Some(ttl)),
-        Some(Expiry::Ended) if is_latest => current_ttl(client, &kv.key).await,
-        Some(Expiry::Ended | Expiry::Shared) | None => Ok(None),
+        Some(Expiry::Ended) => current_ttl(session, kv, revision, is_latest).await,
+        Some(Expiry::Shared) | None => Ok(None),
     };
     try_join_all(kvs.iter().map(ttl)).await
 }
 
-/// Each put with a TTL replaces the lease, so a key can outlive the lease that it had at the start of the export.
-async fn current_ttl(client: &Client, key: &[u8]) -> Result<Option<f64>, ClientError> {
-    for _ in 0..TRIES {
-        let Some(id) = client.get(key).await?.as_ref().and_then(lease_of_data) else {
+/// Confirms the end of a lease. A member that lags behind `revision` can lack a live one. And each put with a TTL replaces the lease, so a
+/// key can outlive the lease that it had at the start of the export.
+async fn current_ttl(session: &Session, kv: &KeyValue, revision: u64, is_latest: bool) -> Result<Option<f64>, ClientError> {
+    let options = GetOptions {
+        revision: None,
+        min_revision: Some(revision),
+    };
+    let quorum = session.linearizable();
+    for attempt in 1..=TRIES {
+        // A load balancer can send each read of the lease to the lagging member.
+        let client = if attempt < TRIES { &session.client } else { &quorum.client };
+        let current = client.get_with(&kv.key, &options).await?.as_ref().and_then(lease_of_data);
+        let Some(id) = current.filter(|id| is_latest || kv.lease == Some(*id)) else {
             break;
         };
         match expiry(client, id).await? {

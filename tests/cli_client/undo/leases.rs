@@ -3,6 +3,7 @@
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use metcd_harness::{assert_contains, program};
 
@@ -111,24 +112,47 @@ fn an_export_has_the_ttl_of_a_key_that_is_written_again_after_its_start() {
     assert_contains(text.lines().nth(32).unwrap(), &["heartbeat", "\"ttl\""]);
 }
 
-#[test]
-fn a_serializable_export_keeps_a_ttl_that_a_lagging_member_lacks() {
-    let (current, lagging) = (Server::start(), Server::start());
-    prepare(&current, &["put marker 1 --ttl=1h"]);
-    let ports = [port_of(&current), port_of(&lagging)];
-    // The list comes from the current member, and the later serializable reads from the other one.
+/// Returns the flag for a proxy that selects a port by the headers of each request. Without a port, it closes the connection.
+fn proxy(port_for: impl Fn(&str) -> Option<u16> + Send + 'static) -> String {
     let forward = move |mut client: TcpStream| {
         let lines = BufReader::new(&client).lines().map_while(Result::ok);
         let head = Vec::from_iter(lines.take_while(|line| !line.is_empty())).join("\r\n");
-        let lags = head.contains("consistency=serializable") && (head.contains("/leases/") || head.contains("/marker"));
-        let mut server = TcpStream::connect(("127.0.0.1", ports[usize::from(lags)]))?;
+        let mut server = TcpStream::connect(("127.0.0.1", port_for(&head).ok_or(io::ErrorKind::ConnectionRefused)?))?;
         server.write_all(format!("{head}\r\nconnection: close\r\n\r\n").as_bytes())?;
         io::copy(&mut server, &mut client)
     };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("--endpoints=http://{}", listener.local_addr().unwrap());
-    std::thread::spawn(move || listener.incoming().for_each(|client| drop(client.and_then(forward))));
-    assert_contains(&current.ok(&["export", "--serializable", &endpoint]), &["marker", "\"ttl\""]);
+    std::thread::spawn(move || listener.incoming().for_each(|client| drop(client.and_then(&forward))));
+    endpoint
+}
+
+#[test]
+fn a_serializable_export_keeps_a_ttl_that_a_lagging_member_lacks() {
+    let (current, lagging) = (Server::start(), Server::start());
+    prepare(&current, &["put marker 1 --ttl=1h"]);
+    let ports = [port_of(&current), port_of(&lagging)];
+    let lags = |head: &str| {
+        head.contains("consistency=serializable")
+            && !head.contains("min_revision")
+            && (head.contains("/leases/") || head.contains("/marker"))
+    };
+    let endpoint = proxy(move |head| Some(ports[usize::from(lags(head))]));
+    for flag in ["-oplain".to_owned(), format!("--revision={}", revision_of(&current))] {
+        assert_contains(&current.ok(&["export", "--serializable", &endpoint, &flag]), &["marker", "\"ttl\""]);
+    }
+}
+
+#[test]
+fn a_serializable_export_needs_no_quorum_if_a_lease_is_missing_once() {
+    let (current, lagging) = (Server::start(), Server::start());
+    prepare(&current, &["put marker 1 --ttl=1h"]);
+    let (ports, has_lagged) = ([port_of(&current), port_of(&lagging)], AtomicBool::new(false));
+    let endpoint = proxy(move |head| {
+        let lags = head.contains("/leases/") && !has_lagged.swap(true, Ordering::Relaxed);
+        head.contains("consistency=serializable").then_some(ports[usize::from(lags)])
+    });
+    assert_contains(&current.ok(&["export", "--serializable", &endpoint]), &["marker", "\"ttl\":3600"]);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::{
 use futures_util::FutureExt as _;
 use metcd_storage::linux::set_user_timeout;
 use socket2::SockRef;
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Interest, ReadBuf};
 
 use super::activity::Activity;
 use super::frames::FrameFilter;
@@ -50,6 +50,7 @@ pub(super) struct Watched {
     filtered: Vec<u8>,
     resets: ResetLimit,
     user_timeout: Duration,
+    max_read_bytes: u64,
 }
 
 impl Watched {
@@ -68,6 +69,7 @@ impl Watched {
             filtered: Vec::new(),
             resets: ResetLimit::new(limits.max_streams),
             user_timeout: TCP_USER_TIMEOUT,
+            max_read_bytes: limits.max_read_bytes,
         }
     }
 
@@ -79,7 +81,8 @@ impl Watched {
                 // The task wakes itself at the end of the round.
                 return Poll::Pending;
             }
-            ready!(Pin::new(&mut self.socket).poll_read(cx, buf))?;
+            let max_bytes = if self.frames.is_http1() { self.max_read_bytes } else { u64::MAX };
+            ready!(Pin::new(&mut (&mut self.socket).take(max_bytes)).poll_read(cx, buf))?;
             let input = &buf.filled()[before..];
             if self.frames.skip(input) {
                 return Poll::Ready(Ok(()));

@@ -31,6 +31,9 @@ pub struct ServeLimits {
     /// Size limit of the request headers. hyper buffers four times this size before it returns `431`, so that the service can return a more
     /// specific error, such as `414`.
     pub max_header_bytes: usize,
+    /// Size limit of one read from an HTTP/1 connection. hyper doubles its buffer after each read that fills it, and keeps up to two buffers
+    /// per connection. No other limit counts them.
+    pub max_read_bytes: u64,
     /// Concurrent requests of one HTTP/2 connection.
     pub max_streams: u32,
     /// Adds [`Remote`](super::Remote) to all requests instead of only those with credentials. The access log needs it. Costs one allocation.
@@ -63,6 +66,7 @@ impl Default for ServeLimits {
             half_closed_timeout: Duration::from_secs(5),
             shutdown_grace: Duration::from_secs(8),
             max_header_bytes: 64 * 1024,
+            max_read_bytes: u64::MAX,
             max_streams: MAX_CALLS,
             expose_remote_addr: false,
             detects_tls: false,

@@ -89,6 +89,8 @@ impl Clients {
         let descriptors = Descriptors::of(config);
         let mut limits = ServeLimits {
             open_files: descriptors.clients,
+            // Just too small to fill a buffer of 32 KiB.
+            max_read_bytes: (32 << 10) - 1,
             idle_timeout: config.limits.idle_timeout,
             // The host check distinguishes the listeners only if both kinds exist.
             marks_loopback: config.etcd.drop_in && config.client_listeners().any(|url| !url.address.ip().to_canonical().is_loopback()),

@@ -13,7 +13,6 @@ use std::collections::HashMap;
 
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
-use bytes::Bytes;
 use futures_util::StreamExt as _;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
@@ -125,16 +124,16 @@ impl Etcd {
             if body.size_hint().lower() > max_bytes as u64 {
                 return Err(too_large());
             }
-            let (mut chunks, mut json) = (body.into_data_stream(), Vec::new());
+            let (mut chunks, mut json) = (body.into_data_stream(), crate::api::Received::default());
             while let Some(chunk) = chunks.next().await {
                 let chunk = chunk.map_err(|_| Status::new(Code::Canceled, "the request body was aborted"))?;
                 if json.len() + chunk.len() > max_bytes {
                     return Err(too_large());
                 }
                 upload.grow_to(json.len() + chunk.len()).map_err(error::of)?;
-                json.extend_from_slice(&chunk);
+                json.push(&chunk);
             }
-            upload.attach(codec::read(&descriptor, &Bytes::from(json))?).map_err(error::of)
+            upload.attach(codec::read(&descriptor, &json.into_bytes())?).map_err(error::of)
         };
         let messages = futures_util::stream::once(message).boxed();
         let frame = match self.answer(&call.name, head, messages).await? {

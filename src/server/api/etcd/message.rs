@@ -15,7 +15,7 @@ use super::gzip::Gzip;
 use super::header::{pair, signed};
 use super::status::{Code, Status};
 use super::temporary::aborted_request;
-use crate::api::{Changes, Chunk, KeyShape, LargePage, Upload};
+use crate::api::{Changes, Chunk, KeyShape, LargePage, Received, Upload};
 
 /// Size of the message prefix: compression flag and length.
 pub(super) const FRAME_HEAD: usize = 5;
@@ -169,6 +169,8 @@ pub(super) fn read(body: axum::body::Body, options: ReadOptions) -> Stream<Bytes
         body,
         options,
         buffer: BytesMut::new(),
+        rest: Received::default(),
+        missing: 0,
         is_over: false,
     };
     let messages = stream::unfold(frames, |mut frames| async {
@@ -186,6 +188,9 @@ struct Frames {
     body: axum::body::Body,
     options: ReadOptions,
     buffer: BytesMut,
+    /// The data after `buffer`, until it has the `missing` bytes of the first message.
+    rest: Received,
+    missing: usize,
     is_over: bool,
 }
 
@@ -212,7 +217,16 @@ impl Frames {
                         return Ok(Some(data.slice(FRAME_HEAD..)));
                     }
                     if let Some(upload) = &mut self.options.upload {
-                        upload.grow_to(self.buffer.len() + data.len()).map_err(error::of)?;
+                        upload
+                            .grow_to(self.buffer.len() + self.rest.len() + data.len())
+                            .map_err(error::of)?;
+                    }
+                    if self.missing > 0 {
+                        self.rest.push(&data);
+                        if self.rest.len() >= self.missing {
+                            std::mem::take(&mut self.rest).append_to(&mut self.buffer);
+                        }
+                        continue;
                     }
                     self.buffer.extend_from_slice(&data);
                 }
@@ -248,7 +262,8 @@ impl Frames {
             let detail = format!("received message larger than max ({length} vs. {})", self.options.max_bytes);
             return Err(Status::new(Code::ResourceExhausted, detail));
         }
-        if self.buffer.len() < FRAME_HEAD + length {
+        self.missing = (FRAME_HEAD + length).saturating_sub(self.buffer.len());
+        if self.missing > 0 {
             return Ok(None);
         }
         self.buffer.advance(FRAME_HEAD);

@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::{ApiError, Problem};
-use crate::api::{RequestError, Stages};
+use crate::api::{Received, RequestError, Stages};
 use crate::listener::is_body_timeout;
 
 /// Limits for draining an unread body, which allows the client to receive the response.
@@ -154,8 +154,7 @@ pub(super) async fn read(
     if declared > limits.max_bytes {
         return Err(too_large(limits.max_bytes).into());
     }
-    // Reserve at most 64 KiB, so that a header cannot cause a large allocation.
-    let mut bytes = Vec::with_capacity(usize::try_from(declared).unwrap_or(0).min(64 << 10));
+    let mut bytes = Received::default();
     while !body.is_end_stream() {
         let until = limits.deadline.min(Instant::now() + limits.idle);
         let frame = match timeout_at(until, body.frame()).await {
@@ -174,9 +173,9 @@ pub(super) async fn read(
             return Err(too_large(limits.max_bytes).into());
         }
         admit(bytes.len() + chunk.len())?;
-        bytes.extend_from_slice(chunk);
+        bytes.push(chunk);
     }
-    Ok(bytes.into())
+    Ok(bytes.into_bytes())
 }
 
 #[cfg(test)]

@@ -19,8 +19,8 @@ use super::error::{FailedRequest, Outcome, RequestError};
 use super::request::Request;
 use super::txn::only_reads;
 
-/// A write in flight is in its body, its proposal and its entry.
-const COPIES: u64 = 3;
+/// A write in flight is in its body, its parsed operations, its proposal and its entry.
+const COPIES: u64 = 4;
 /// The memory for bodies on a member without free memory.
 const MIN_BYTES: u64 = 32 << 20;
 /// A transaction with this many [objects](Api::txn_turn) needs no turn.
@@ -182,9 +182,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_share_a_third_of_the_free_memory_and_a_single_one_always_fits() {
+    fn bodies_share_a_quarter_of_the_free_memory_and_a_single_one_always_fits() {
         const MIB: u64 = 1 << 20;
-        let uploads = Uploads::new(Arc::new(AtomicU64::new(300 * MIB)));
+        let uploads = Uploads::new(Arc::new(AtomicU64::new(400 * MIB)));
         let grow = |held, wanted| uploads.grow(held, wanted, uploads.max_bytes());
         assert!(grow(0, 60 * MIB) && grow(0, 30 * MIB) && grow(30 * MIB, 40 * MIB));
         assert!(!grow(40 * MIB, 41 * MIB) && !grow(0, 1));

@@ -203,7 +203,10 @@ async fn bursts_of_400_large_transactions_fit_into_the_smallest_member_or_get_42
         // A client can lose the rejection of a body that it is still sending.
         let statuses = Vec::from_iter(join_all((0..400).map(send)).await.into_iter().flatten());
         // The timeout can also end an upload, or come just after a turn.
-        assert!(statuses.iter().all(|status| [200, 408, 429, 503, 504].contains(status)), "{statuses:?}");
+        assert!(
+            statuses.iter().all(|status| [200, 408, 429, 503, 504].contains(status)),
+            "{statuses:?}"
+        );
         assert!(statuses.contains(&200), "{statuses:?}");
         assert!(cluster.put(1, "bystander", "1").await.unwrap().is_success());
     }

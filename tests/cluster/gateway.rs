@@ -1,4 +1,4 @@
-//! Runs nginx, HAProxy or Varnish in front of members, if installed. Each proxy uses a free loopback port and is stopped on drop.
+//! Runs a proxy, such as nginx, HAProxy or Varnish, in front of members, if installed. Each proxy uses a free loopback port and is stopped on drop.
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -67,7 +67,8 @@ impl Gateway {
         Gateway::start_at(free_port(), program, config, args)
     }
 
-    fn start_at(port: u16, program: &str, config: &str, args: impl Fn(&Path) -> Vec<String>) -> Option<Gateway> {
+    /// Starts a program that listens on this port. Returns `None` if it is not installed.
+    pub fn start_at(port: u16, program: &str, config: &str, args: impl Fn(&Path) -> Vec<String>) -> Option<Gateway> {
         assert!(config.contains("{port}"), "the configuration has no port placeholder: {config}");
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("site"), config.replace("{port}", &port.to_string())).unwrap();

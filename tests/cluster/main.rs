@@ -15,6 +15,7 @@ mod chaos;
 mod compaction;
 mod compression;
 mod connections;
+mod delivery;
 mod directories;
 mod disk_waits;
 mod engines;

@@ -78,12 +78,11 @@ impl Reader {
 
     fn checked(&mut self, args: &[OsString]) -> Result<(clap::ArgMatches, Vec<String>), clap::Error> {
         let matches = parse(&mut self.command, args)?;
-        // All further rules are about flags.
-        if !args.iter().any(|word| word.as_encoded_bytes().starts_with(b"-")) {
-            return Ok((matches, Vec::new()));
+        // Only flags have requirements, so a line without one saves the second pass.
+        if args.iter().any(|word| word.as_encoded_bytes().starts_with(b"-")) {
+            let strict = self.strict.get_or_insert_with(|| effects::without_conflicts(self.command.clone()));
+            parse(strict, args)?;
         }
-        let strict = self.strict.get_or_insert_with(|| effects::without_conflicts(self.command.clone()));
-        parse(strict, args)?;
         let warnings = effects::check(&self.command, &matches, args)?;
         Ok((matches, warnings))
     }

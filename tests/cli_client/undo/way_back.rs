@@ -193,6 +193,19 @@ fn each_source_selects_one_key_or_a_prefix_without_its_neighbors() {
 }
 
 #[test]
+fn a_key_without_any_flag_changes_no_cluster() {
+    let (server, dir) = (Server::start(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("file").to_str().unwrap().to_owned();
+    prepare(&server, &["put db old", &format!("snapshot save {file}"), "put db new"]);
+    for kind in ["snapshot", "backup"] {
+        let mut command = metcd();
+        command.env("METCD_ENDPOINTS", &server.url);
+        run(command.args([kind, "restore", file.as_str(), "db"]), b"").reports(2, &["--into URL"]);
+    }
+    assert_eq!(values(&server), "db=new ");
+}
+
+#[test]
 fn a_user_of_one_key_restores_it_from_a_snapshot() {
     let (server, dir) = (Server::start(), tempfile::tempdir().unwrap());
     let file = dir.path().join("file").to_str().unwrap().to_owned();

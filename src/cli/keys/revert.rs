@@ -240,8 +240,8 @@ async fn read(session: &Session, revision: u64) -> Result<Inverse, CliError> {
 fn not_covered(revision: u64, error: ClientError) -> CliError {
     match error.problem().and_then(|problem| problem.compacted_revision) {
         Some(oldest) => CliError::Failed(format!(
-            "cannot revert revision {revision}, because the history before revision {oldest} is compacted. The earlier values are only in \
-             backups: sync an older commit, or {OTHER_SOURCES}"
+            "cannot revert revision {revision}, because the history starts at revision {oldest} (compacted). The earlier values are only \
+             in backups: sync an older commit, or {OTHER_SOURCES}"
         )),
         None => error.into(),
     }

@@ -72,7 +72,7 @@ fn an_error_for_a_compacted_revision_advises_backups_and_no_watch() {
         "restore --prefix=app/ --revision=2",
     ] {
         let done = line(&server, words);
-        done.reports(1, &["before revision 5 is compacted", "snapshot restore"]);
+        done.reports(1, &["starts at revision 5 (compacted)", "snapshot restore"]);
         assert_lacks(&done.stderr, &["watch"]);
     }
 }

@@ -60,7 +60,7 @@ fn revision_of_time(cluster: &Cluster<'_>, time_ms: u64) -> Result<u64, CliError
 pub(in crate::cli) fn explain(error: ClientError) -> CliError {
     match error.problem().and_then(|problem| problem.compacted_revision) {
         Some(oldest) => CliError::Failed(format!(
-            "the history before revision {oldest} is compacted. Nothing was written. For an older state, {OTHER_SOURCES}"
+            "the history starts at revision {oldest} (compacted). Nothing was written. For an older state, {OTHER_SOURCES}"
         )),
         None => error.into(),
     }

@@ -292,7 +292,10 @@ function sourceOf({ prefix, isKey, revision }) {
 /** @param {Deletion} deletion */
 function commandNote({ prefix, revision }) {
   const endpoint = shellWord(new TextEncoder().encode(new URL('.', document.baseURI).href.slice(0, -1)));
-  const command = `metcd --endpoints ${endpoint} restore --prefix=${shellWord(bytesOf(prefix))} --revision ${revision} --dry-run`;
+  const bytes = bytesOf(prefix);
+  // The command line rejects a prefix that ends in a letter or a digit without this flag.
+  const neighbors = /[\p{Alphabetic}\p{N}]$/u.test(new TextDecoder().decode(bytes)) ? ' --include-neighbors' : '';
+  const command = `metcd --endpoints ${endpoint} restore --prefix=${shellWord(bytes)}${neighbors} --revision ${revision} --dry-run`;
   return [
     h('p', {}, 'A reload removes this Undo. This command previews a restore, which also reverts later changes of the keys:'),
     h('pre', { class: 'value' }, command),

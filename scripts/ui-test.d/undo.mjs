@@ -216,7 +216,7 @@ export const undo = {
   /** A quota that the user cannot list stops Undo. The printed command restores the rest. */
   async undoAtHiddenQuota({ page, alone }) {
     const member = await alone();
-    const prefix = "-it's: $(é)/";
+    const prefix = "-it': $(é)/k";
     metcd(member, 'quota', 'set', '--', prefix, '400KiB');
     await load(member, prefix, 250, 'x'.repeat(1000));
     await page.route('**/v1/quotas*', route => route.fulfill({ headers: { 'Metcd-Member': '1' }, json: { quotas: [] } }));

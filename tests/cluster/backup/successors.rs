@@ -167,7 +167,15 @@ async fn a_rehearsal_does_not_disturb_the_backup_of_the_running_cluster() {
     assert_eq!(verified["hash"], live_hash(&cluster, None).await.1);
 
     put(&cluster, "k", "a mistake").await;
-    let undo = ["--prefix=k", "--revision", &good, "--into", &url, "--timeout=60s"];
+    let undo = [
+        "--prefix=k",
+        "--include-neighbors",
+        "--revision",
+        &good,
+        "--into",
+        &url,
+        "--timeout=60s",
+    ];
     store.backup("restore", &undo).await.unwrap();
     assert_eq!(cluster.get(1, "k").await.1, "later");
 

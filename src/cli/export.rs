@@ -155,7 +155,7 @@ enum Expiry {
 /// Returns the remaining seconds of each key that has its own lease. A lock, or a key of a shared lease, is valid only with its owner, so
 /// it gets no TTL. `shared` has the leases that need no further read. `is_latest` is false for an export of an earlier revision.
 ///
-/// Only the leader knows the remaining TTL. A serializable export must work without one, and usually has the whole TTL, which is never too short.
+/// Only the leader knows the remaining TTL. A serializable export works without one, and then has the whole TTL.
 async fn remaining_ttls(
     session: &Session,
     kvs: &[KeyValue],

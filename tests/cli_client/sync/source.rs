@@ -111,6 +111,21 @@ fn an_empty_directory_loses_its_keys_only_with_yes() {
 }
 
 #[test]
+fn the_advised_removals_let_an_export_and_a_sync_continue() {
+    let (server, dir) = (Server::start(), directory([("unrelated", "")]));
+    prepare(&server, &["put app/db 1", "put app/db/host 2", "put app/pool 3"]);
+    let export = || run(server.command().current_dir(&dir).args(["export", "app/", "--directory=out"]), b"");
+    export().reports(1, &["app/db/host", "delete that key"]);
+    prepare(&server, &["del app/db"]);
+    export().reports(0, &[]);
+    fs::remove_file(dir.path().join("out/db/host")).unwrap();
+    sync_in(&server, &dir, "out").reports(2, &["remove the directory"]);
+    fs::remove_dir(dir.path().join("out/db")).unwrap();
+    sync_in(&server, &dir, "out").reports(0, &[]);
+    assert_eq!(settings(&server), "pool=3");
+}
+
+#[test]
 fn a_sync_that_keeps_none_of_more_than_ten_keys_needs_yes() {
     let server = Server::start();
     prepare(&server, &["put app/lock held --ttl=1h"]);

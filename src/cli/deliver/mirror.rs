@@ -211,6 +211,9 @@ async fn reload(
                 continue;
             }
         }
+        if retry.has_failed() {
+            warn("the reload has succeeded");
+        }
         if args.once {
             return Ok(());
         }

@@ -32,6 +32,10 @@ impl Retry {
         self.failures = self.failures.saturating_add(1);
     }
 
+    pub(in crate::cli) fn has_failed(&self) -> bool {
+        self.failures > 0
+    }
+
     pub(in crate::cli) fn is_persistent(&self) -> bool {
         self.failures >= TRIES
     }

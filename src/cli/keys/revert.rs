@@ -50,6 +50,7 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
     let versions = read_keys(&session, &Vec::from_iter(keys.keys().map(Vec::as_slice)), None).await?;
     let [mut lost, mut new_leased, mut kept, mut changed]: [Keys; 4] = Default::default();
     let (mut report, mut compared, mut planned) = (Report::default(), Vec::new(), Vec::new());
+    let mut last_change = 0;
     for ((key, Difference { old: written, new }), now) in keys.into_iter().zip(versions) {
         let is_protected = !args.include_leased && has_lease(&written) && has_lease(&now);
         let mod_revision = now.as_ref().map_or(0, |now| now.mod_revision);
@@ -68,12 +69,21 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
                 planned.push(Difference { old: now, new });
                 compared.push((key, mod_revision));
             }
-            _ => changed.add(&key),
+            _ => {
+                changed.add(&key);
+                last_change = last_change.max(mod_revision);
+            }
         }
     }
     if changed.count > 0 {
+        // A deleted key has no revision.
+        let example = if last_change > 0 {
+            format!(", such as revision {last_change}")
+        } else {
+            String::new()
+        };
         return Err(CliError::NotMet(format!(
-            "{changed} have changed since revision {revision}, so nothing was written: `metcd{} log` shows their changes. Revert those first",
+            "{changed} have changed since revision {revision}, so nothing was written: `metcd{} log` shows their changes{example}. Revert those first",
             session.flags
         )));
     }

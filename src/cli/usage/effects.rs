@@ -145,11 +145,17 @@ mod tests {
         }
         let parser = Command::new("value").arg(Arg::new("value").value_parser(argument.get_value_parser().clone()));
         let listed = argument.get_possible_values();
-        let mut values =
-            listed
-                .iter()
-                .map(|value| value.get_name())
-                .chain(["1", "0.5", ";", "a", "/a", "1=a:2", "2027-01-31T14:05:00Z", "utf-8"]);
+        let mut values = listed.iter().map(|value| value.get_name()).chain([
+            "1",
+            "0.5",
+            ";",
+            "a",
+            "/a",
+            "1=a:2",
+            "2027-01-31T14:05:00Z",
+            "utf-8",
+            "640",
+        ]);
         let value = values.find(|value| parser.clone().try_get_matches_from(["value", value]).is_ok());
         let value = value.unwrap_or_else(|| panic!("no valid value for {}", argument.get_id()));
         match flag {

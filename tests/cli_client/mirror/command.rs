@@ -50,10 +50,8 @@ fn a_failed_run_is_logged_and_repeated_with_a_growing_pause() {
     let _mirror = host.start(&server, &["--", "sh", "-c", "cat live/a >>runs; [ $(cat runs) = 1111 ] || exit 7"]);
     host.has("runs", "1111");
     assert!(begun.elapsed() >= Duration::from_millis(500 + 1_000 + 2_000));
-    assert_eq!(
-        host.read("log"),
-        "metcd: the command failed with exit code 7 for revision 2\n".repeat(3)
-    );
+    let failures = "metcd: the command failed with exit code 7 for revision 2\n".repeat(3);
+    host.has("log", &format!("{failures}metcd: the reload has succeeded\n"));
 }
 
 #[test]

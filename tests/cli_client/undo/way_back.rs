@@ -44,6 +44,7 @@ fn deployments_are_reverted_in_reverse_order() {
     let good = values(&server);
     let [bad, worse] = [(280, "bad"), (310, "worse")].map(|(count, value)| deploy(&server, count, value)["revision"].to_string());
     server.fails_with(3, &["revert", &bad], "300 keys (app/k000, ");
+    server.fails_with(3, &["revert", &bad], &format!("such as revision {worse}"));
     let start = revision(&server);
     prepare(&server, &[&format!("revert {worse}"), "put app/k000 bad", &format!("revert {bad}")]);
     assert_eq!((values(&server), revision(&server)), (good, start + 3));

@@ -30,7 +30,7 @@ pub(in crate::cli) struct OnlineArgs {
     #[arg(long, value_name = "PREFIX", group = "keys")]
     prefix: Option<OsString>,
     /// Accept a prefix such as app, which also selects app2/ and app_password.
-    #[arg(long, requires = "prefix")]
+    #[arg(long, requires = "prefix", conflicts_with = "key")]
     include_neighbors: bool,
     /// Also delete the selected keys that did not exist at the restored moment.
     #[arg(long)]

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use metcd_client::{ClientError, KeyValue};
@@ -180,7 +180,7 @@ impl Sync<'_> {
                 return Ok(differences);
             }
             if self.report.revert_until.0.is_none() {
-                self.report.revert_until = Deadline::read(self.session, SystemTime::now()).await;
+                self.report.revert_until = Deadline::read(self.session, Instant::now()).await;
             }
             let writes = Vec::from_iter(differences.iter().map(Difference::write));
             // Without --patch, the values need no memory during the write.

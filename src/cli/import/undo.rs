@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::Instant;
 
 use futures_util::future::select_all;
 use metcd_client::{ClientError, Outcome};
@@ -81,7 +81,7 @@ impl Undo {
         };
         let undo = Undo {
             flags: undo::flags(session),
-            deadline: Deadline::read(session, SystemTime::now()).await,
+            deadline: Deadline::read(session, Instant::now()).await,
             revision,
             changed: Arc::default(),
         };

@@ -310,7 +310,7 @@ async fn no_such_key(session: &Session, key: &[u8], revision: Option<u64>) -> Cl
 
 pub(crate) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliError> {
     let keys = args.prefix.or_key(args.key.as_ref())?;
-    let (mut first_revision, start) = (None, std::time::SystemTime::now());
+    let (mut first_revision, start) = (None, std::time::Instant::now());
     let deleted = match keys {
         Keys::Prefix(typed) => {
             let range = prefix(Some(typed));

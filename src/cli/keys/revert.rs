@@ -1,7 +1,7 @@
 //! `metcd revert`: undoes one revision.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
+use std::time::Instant;
 
 use clap::Args;
 use metcd_client::v1::EventKind;
@@ -89,7 +89,7 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
     }
     report.skipped = lost.count + new_leased.count + kept.count;
     if !args.dry_run && !planned.is_empty() {
-        report.revert_until = Deadline::read(&session, SystemTime::now()).await;
+        report.revert_until = Deadline::read(&session, Instant::now()).await;
         let guard = Vec::from_iter(compared.iter().map(|(key, revision)| has_revision(key, *revision)));
         let writes = Vec::from_iter(planned.iter().map(Difference::write));
         match guard::apply(&session, &guard, &writes).await? {

@@ -59,7 +59,7 @@ fn parse(text: &[u8]) -> Result<(Vec<u8>, Value), CliError> {
 /// Commits a transaction and prints its result.
 pub(crate) async fn commit(session: &Session, text: &[u8]) -> Result<(), CliError> {
     let (text, txn) = parse(text)?;
-    let (everything, start) = (Range::Prefix(Vec::new()), std::time::SystemTime::now());
+    let (everything, start) = (Range::Prefix(Vec::new()), std::time::Instant::now());
     if deletes(&txn, "then") || deletes(&txn, "else") {
         consent::confirm_deletion(session, &everything).await?;
     }

@@ -1,7 +1,7 @@
 //! The commands that undo a write, and the time until which the history has their source.
 
 use std::io::IsTerminal as _;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use metcd_client::text::units::format_duration;
 use metcd_server::backup::format_time;
@@ -21,10 +21,11 @@ pub(in crate::cli) struct Deadline(pub(in crate::cli) Option<String>);
 
 impl Deadline {
     /// `start` precedes the first write.
-    pub(in crate::cli) async fn read(session: &Session, start: SystemTime) -> Deadline {
+    pub(in crate::cli) async fn read(session: &Session, start: Instant) -> Deadline {
         let status = session.client.member_status().await.ok();
         let seconds = status.and_then(|status| status.min_history_seconds);
-        let start = start.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let start = now.saturating_sub(start.elapsed()).as_secs();
         let limited = seconds.filter(|seconds| *seconds < UNLIMITED_SECONDS);
         Deadline(limited.map(|seconds| format_time((start + seconds) * 1000)))
     }
@@ -56,7 +57,7 @@ pub(in crate::cli) fn restore(session: &Session, prefix: &[u8], revision: u64) -
 }
 
 /// Prints the command that undoes the deletion at `revision`, as [`print_for`] does.
-pub(crate) async fn print_hint(session: &Session, prefix: &[u8], revision: u64, start: SystemTime) {
+pub(crate) async fn print_hint(session: &Session, prefix: &[u8], revision: u64, start: Instant) {
     // A script that gets no hint needs no further request.
     if !prefix.is_empty() && !std::io::stderr().is_terminal() {
         return;

@@ -1,7 +1,7 @@
 //! The steps that all sources share: the check of the space, the confirmation, and the writes.
 
 use std::io::{self, IsTerminal as _};
-use std::time::SystemTime;
+use std::time::Instant;
 
 use metcd_client::ClientError;
 use metcd_setup::config::{MAX_REQUEST_BYTES, MAX_TXN_OPS};
@@ -54,7 +54,7 @@ pub(in crate::cli::backup) fn run(cluster: &Cluster<'_>, mut old: OldKeys, mut c
         }
     }
     let mut plan = Plan::new(cluster, &mut old, &mut current, "restoring the keys")?;
-    let deadline = cluster.runtime.block_on(Deadline::read(session, SystemTime::now()));
+    let deadline = cluster.runtime.block_on(Deadline::read(session, Instant::now()));
     let result = write(cluster, &mut plan, can_fit);
     let summary = plan.summary;
     // The notes and the hint also matter for the keys before an error.

@@ -98,7 +98,7 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str, has_yes:
         begun = begin(session, args, has_yes, source, target, &report) => begun,
     };
     let (mut mirror, start_revision, jump) = begun?;
-    let deadline = Deadline::read(session, std::time::SystemTime::now()).await;
+    let deadline = Deadline::read(session, std::time::Instant::now()).await;
     let renewals = mirror.leases.clone().keep(mirror.source.clone(), mirror.target.clone());
     let caught_up = tokio::select! {
         never = renewals => match never {},

@@ -156,7 +156,7 @@ async fn deployments_reach_traefik_nginx_and_a_service_and_are_reverted_through_
     succeeds(&mut site.shell("git init -q origin"));
     site.deploy("good");
 
-    // nginx is not running yet, so the first reloads fail.
+    // A reload before the start of nginx fails, and is repeated.
     let reload = "-- nginx -e stderr -c \"$PWD/nginx.conf\" -s reload";
     let _settings = site.daemon(&format!("mirror --prefix site/nginx/ --directory live {reload}"));
     let _upstreams = site.daemon(&format!("mirror --prefix registry/ --directory upstreams {reload}"));

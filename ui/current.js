@@ -9,6 +9,8 @@ import { now, on, serialized } from './live.js';
 /** A costly read is repeated after this multiple of its duration, plus `MIN_REST` milliseconds. */
 const REST_FACTOR = 10;
 const MIN_REST = 500;
+/** A duration can include a suspension of the computer. */
+const MAX_REST = 30000;
 /** Without TLS, a browser opens six connections. The watch, the status and the lists need the rest. */
 const PARALLEL_READS = 3;
 
@@ -50,15 +52,16 @@ export function loader(read, effect) {
   const load = serialized(async () => {
     if (signal.aborted) return;
     const start = Date.now();
+    const rest = factor => Math.min(MAX_REST, factor * (Date.now() - start));
     [isWanted, dueAt] = [false, Infinity];
     try {
       await read(signal);
       [hasLoaded, state.message] = [true, ''];
-      dueAt = Date.now() + MIN_REST + REST_FACTOR * (Date.now() - start);
+      dueAt = Date.now() + MIN_REST + rest(REST_FACTOR);
     } catch (problem) {
       state.message = describe(problem, effect ?? (hasLoaded ? 'This view may be outdated' : 'Not loaded'));
       isWanted = !isFinal(problem);
-      dueAt = Date.now() + (Date.now() - start);
+      dueAt = Date.now() + rest(1);
     }
     state.isOutdated = isWanted;
     show();

@@ -8,6 +8,8 @@ import { until } from './members.mjs';
 const main = page => page.getByRole('main');
 /** The text of the status 500, which is the only message of a response to a HEAD. */
 const ERROR = 'Internal Server Error';
+/** Milliseconds. After one slow response, a costly view waits up to 30 s before it reloads. */
+const REST_TIMEOUT = 50000;
 
 /** A view, one of its requests, a text that needs the response, and the report of the failure if it is not `ERROR`. */
 const READS = [
@@ -63,11 +65,13 @@ export const currency = {
     for (const [view, loaded, value] of [['value', 'first', 'second'], ['edit', 'Save over', 'third']]) {
       await open(page, member, `#/${view}/key`);
       await shows(main(page), loaded);
+      const written = Promise.withResolvers();
       await page.route('**/v1/kv/key?*', async route => {
+        await written.promise;
         await put(member, 'key', value);
         await route.abort();
       }, { times: 1 });
-      await put(member, 'key', 'between');
+      written.resolve(await put(member, 'key', 'between'));
       await shows(main(page), value);
       await until('no error', async () => await page.getByText('unreachable').count() === 0);
     }
@@ -75,19 +79,40 @@ export const currency = {
 
   /** Search results and the usage follow changes, and the usage loads after an outage. */
   async liveResults({ page, alone }) {
+    page.setDefaultTimeout(REST_TIMEOUT);
     const member = await alone();
     await put(member, 'live/old', '');
     await open(page, member, '#/find/live');
     await shows(page, 'Searched all 1 keys, 1 found');
     metcd(member, 'del', 'live/old');
     await put(member, 'live/new', '');
-    await until('the new results', async () => (await page.locator('.found a').allTextContents()).join() === 'live/new,live/new');
+    await until('the new results', async () => (await page.locator('.found a').allTextContents()).join() === 'live/new,live/new', REST_TIMEOUT);
     await member.kill();
     await page.getByRole('link', { name: 'Usage' }).click();
     await shows(main(page), 'The member is unreachable');
     member.start();
     await shows(main(page), '1 key,');
     await put(member, 'live/more', '');
+    await shows(main(page), '2 keys,');
+  },
+
+  /** A read during which the computer was suspended for an hour delays neither a retry nor an update by that time. */
+  async suspendedRead({ page, alone }) {
+    const member = await alone();
+    await put(member, 'first', '');
+    await open(page, member, '#/new/');
+    const skip = ms => page.evaluate(skipped => {
+      const { now } = Date;
+      Date.now = () => now() + skipped;
+    }, ms);
+    const outcomes = ['abort', 'continue'];
+    await page.route('**/v1/usage?*', route => skip(3_600_000).then(() => route[outcomes.shift()]()), { times: outcomes.length });
+    await open(page, member, '#/usage');
+    await shows(main(page), 'The member is unreachable');
+    await skip(60_000);
+    await shows(main(page), '1 key,');
+    await put(member, 'second', '');
+    await skip(60_000);
     await shows(main(page), '2 keys,');
   },
 

@@ -7,7 +7,7 @@ import { mkdirSync } from 'node:fs';
 import { button, grant, logIn, open, opensWith, put, read, send, shows, STABLE_LEADER, startWithUsers } from './helpers.mjs';
 import { freePairs, until } from './members.mjs';
 
-/** Milliseconds. After one slow response, the list of locks waits ten times as long before it reloads. */
+/** Milliseconds. After one slow response, the list of locks waits up to 30 s before it reloads. */
 const LOCKS_TIMEOUT = 50000;
 
 const json = async (member, path) => (await fetch(`${member.url}${path}`)).json();

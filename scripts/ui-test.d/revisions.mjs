@@ -74,18 +74,20 @@ export const revisions = {
   async hugeRevision({ page, alone }) {
     const member = await alone('limits.max_txn_ops=10000');
     const revision = await transact(member, puts('huge/', 10_000, 'small').with(0, { put: { key: 'huge/0000', value: 'x'.repeat(100_000) } }));
-    const [lists, downloads] = [[], []];
+    // A slow member makes the view repeat a request.
+    const [lists, downloads] = [[], new Set()];
     page.on('request', request => {
       const { pathname, search } = new URL(request.url());
       if (pathname === '/v1/changes' && search.includes('before=')) lists.push(search);
-      if (request.method() === 'GET' && pathname.startsWith('/v1/kv/')) downloads.push(pathname);
+      if (request.method() === 'GET' && pathname.startsWith('/v1/kv/')) downloads.add(pathname);
     });
     await open(page, member, `#/revision/${revision}`);
     await shows(page, '1 to 50 of 10,000');
     await loaded(page, 49);
     await shows(row(page, 'created huge/0000'), 'Large value: 97.7 KiB');
-    assert.deepEqual([await rows(page).count(), downloads.length, downloads.includes('/v1/kv/huge/0000')], [50, 49, false]);
+    assert.deepEqual([await rows(page).count(), downloads.size, downloads.has('/v1/kv/huge/0000')], [50, 49, false]);
     assert.ok(await page.locator('main *').count() < 1000);
+    const firstLists = lists.length;
     await button(page, 'Show the full diff').click();
     await loaded(page, 50);
     await button(page, 'Next page').click();
@@ -93,7 +95,7 @@ export const revisions = {
     assert.equal(await rows(page).count(), 50);
     await page.getByLabel('Filter').fill('9999');
     await loaded(page, 1);
-    assert.deepEqual(lists.map(query => query.includes('values=false')), [true]);
+    assert.deepEqual(lists.map(query => query.includes('values=false')), Array(firstLists).fill(true));
     await rows(page).getByRole('link').click();
     await arrives(page, /#\/history\/huge\/9999/);
     await page.goBack();

@@ -275,7 +275,8 @@ export const undo = {
     for (const [meanwhile, result, value] of [[compact, 'Restored 1 of 1 key.', 'hello'], [() => as(root, 'PUT', '/greeting', 'newer'), 'got a newer value', 'newer']]) {
       await button(page, 'Delete…').click();
       await button(page.getByRole('dialog'), 'Delete').click();
-      await shows(page, 'The key was deleted');
+      // The second read of the view replaces the first text.
+      await shows(page, /The key (was deleted|does not exist)/);
       await meanwhile();
       await button(page, 'Undo').click();
       await shows(notifications(page), result);

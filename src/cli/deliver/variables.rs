@@ -42,6 +42,7 @@ pub(super) async fn read(
         while let Some(KeyValue { key, value, .. }) = timeout(client.timeout(), scan.next()).await.map_err(silent)?? {
             let name = name_of(key.get(prefix.len()..).unwrap_or_default(), uppercase);
             let length = name.len() + 1 + value.len();
+            let is_overridden = variables.contains_key(&name);
             let why = if name.is_empty() && value.is_empty() {
                 // Consul stores a folder as such a key.
                 continue;
@@ -49,7 +50,7 @@ pub(super) async fn read(
                 "it has no name after its prefix. Rename it, or use a shorter prefix"
             } else if let Some(other) = keys.insert(name.clone(), key.clone()) {
                 &format!("{} also has the name {name}. Rename one of them", argument(&other))
-            } else if variables.contains_key(&name) {
+            } else if is_overridden {
                 continue;
             } else if value.contains(&0) {
                 "its value contains a NUL byte. Encode the value, or use `metcd mirror`"

@@ -47,6 +47,7 @@ const PAGE_BYTES: usize = 4 << 20;
     mut_arg("prefix", excludes_directory),
     mut_arg("key", excludes_directory)
 )]
+#[allow(clippy::duplicated_attributes, reason = "each `mut_arg` changes another argument")]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     source: SourceArgs,

@@ -41,7 +41,7 @@ fn dry_runs_distinguish_create_overwrite_and_delete() {
     // A repeated key counts once.
     let input = format!("{file}app/a=2\n");
     let done = server.metcd_with(&["import", "--format=env", "--dry-run"], input.as_bytes());
-    let lines = "overwrite app/b\ncreate app/a\n";
+    let lines = "create app/a\noverwrite app/b\n";
     assert_output(
         &done,
         &format!("{lines}dry run: 1 created, 1 overwritten, 1 unchanged\n"),

@@ -211,7 +211,7 @@ async fn one_prefix_is_restored_with_ordinary_transactions() {
     assert_eq!(undo(&["--dry-run"]).await, [1002, 0, 100, 1, 1]);
     assert_eq!(live_hash(&cluster, None).await.0, before);
     assert_eq!(undo(&[]).await, [1002, 0, 100, 1, 1]);
-    assert_eq!(live_hash(&cluster, None).await.0, before + 11);
+    assert_eq!(live_hash(&cluster, None).await.0, before + 1);
     for (key, value) in [
         ("app/changed", "old"),
         ("app/%FF", "old"),

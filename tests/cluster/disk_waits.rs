@@ -109,7 +109,8 @@ mod rocksdb {
 
     fn database(cluster: &mut Cluster) -> PathBuf {
         let entries = cluster.node(1).data_dir.join("store").read_dir().unwrap();
-        entries.map(|entry| entry.unwrap().path()).find(|path| path.is_dir()).unwrap()
+        let mut paths = entries.map(|entry| entry.unwrap().path());
+        paths.find(|path| path.is_dir() && !path.ends_with("rocksdb-history")).unwrap()
     }
 
     /// Lets the next flush of member 1 fail for lack of space, and repeats `work` until that has happened.
@@ -238,9 +239,9 @@ mod rocksdb_of_a_tool {
         let Some(error) = error_on_disk(4, |store, _| {
             // The first flush compresses zeros for a while, and then lacks space. Each further batch fills a memtable.
             let (mut batch, zeros, noise) = (WriteBatch::default(), Arc::<[u8]>::from([0; 4096]), noise(8 << 20));
-            (0..20_000_u32).for_each(|number| batch.put(Table::Revision, number.to_be_bytes(), zeros.clone()));
+            (0..20_000_u32).for_each(|number| batch.put(Table::Idempotency, number.to_be_bytes(), zeros.clone()));
             (0..100_u8).try_for_each(|number| {
-                batch.put(Table::Revision, [0xff, number], noise.clone());
+                batch.put(Table::Idempotency, [0xff, number], noise.clone());
                 store.write(std::mem::take(&mut batch))
             })
         }) else {
@@ -254,9 +255,9 @@ mod rocksdb_of_a_tool {
         let Some(error) = error_on_disk(16, |store, disk| {
             let sync_with = |key: u8, value: Arc<[u8]>| {
                 let mut batch = WriteBatch::default();
-                batch.put(Table::Revision, [key], value);
+                batch.put(Table::Idempotency, [key], value);
                 // All files overlap, so a compaction must rewrite the large value.
-                [0, 0xff].into_iter().for_each(|key| batch.put(Table::Revision, [key], noise(1)));
+                [0, 0xff].into_iter().for_each(|key| batch.put(Table::Idempotency, [key], noise(1)));
                 store.write(batch).and_then(|()| store.sync())
             };
             sync_with(1, noise(3700 << 10))?;

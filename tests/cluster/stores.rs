@@ -146,7 +146,7 @@ async fn wrong_durability_record_is_corrected_and_a_real_loss_is_detected() {
     }
     assert_eq!(cluster.node(1).log_text().matches(CORRECTED).count(), 1);
 
-    let engine = store_files(&mut cluster).pop().unwrap();
+    let engine = store_files(&mut cluster).swap_remove(1);
     let (engine, older) = (cluster.node(1).data_dir.join("store").join(engine), cluster.dir().join("older"));
     metcd_harness::copy_dir(&engine, &older);
     cluster.start_member(1).await;
@@ -202,6 +202,24 @@ async fn store_with_a_part_of_its_tables_is_a_real_loss() {
     }
 }
 
+/// Follows the changelog for a stopped member of this build: the previous release rejects its store on disk, but can change a memory store.
+pub async fn prepare_rollback(cluster: &mut Cluster, id: u64, old: &std::ffi::OsString) {
+    let node = cluster.node(id);
+    let mut markers = ["store/STORE", "member/snap/db/store/STORE"].into_iter();
+    let marker = markers.find_map(|path| std::fs::read_to_string(node.data_dir.join(path)).ok());
+    if marker.unwrap().contains("engine memory") {
+        return;
+    }
+    node.run_as(old.clone());
+    node.start();
+    assert!(!node.ended(SOON).await.success());
+    node.run_as(binary());
+    let store = node.replace_store("memory");
+    cluster.start_member(id).await;
+    cluster.stop(id).await;
+    cluster.node(id).replace_store(&store);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "upgrade: needs METCD_OLD"]
 async fn previous_release_opens_a_changed_store() {
@@ -216,6 +234,9 @@ async fn previous_release_opens_a_changed_store() {
             let expected = content(&cluster).await;
             let (_, value) = cluster.get(1, "k/0007").await;
             cluster.stop(1).await;
+            if program == old {
+                prepare_rollback(&mut cluster, 1, &old).await;
+            }
             cluster.node(1).run_as(program);
             start_with(&mut cluster, 1, store);
             cluster.ready(1).await;

@@ -14,6 +14,7 @@ use reqwest::Method;
 use tokio::task::JoinSet;
 
 use crate::membership::{remove, voters_are};
+use crate::stores::prepare_rollback;
 
 const WITNESS: u64 = 3;
 const AS_WITNESS: [&str; 2] = ["--set", "node.witness=true"];
@@ -92,6 +93,11 @@ async fn change(cluster: &mut Cluster, load: &Load, id: u64, program: &OsString)
     load.progress(100).await;
     let begun = Instant::now();
     cluster.stop(id).await;
+    let is_rollback =
+        std::env::var_os("METCD_OLD").as_ref() == Some(program) && cluster.node(id).runs().last().unwrap().program == binary();
+    if is_rollback {
+        prepare_rollback(cluster, id, program).await;
+    }
     cluster.node(id).run_as(program.clone());
     cluster.start_member(id).await;
     load.progress(100).await;
@@ -297,9 +303,9 @@ async fn members_with_etcds_flags_are_upgraded_and_rolled_back() {
         assert_eq!(Vec::from_iter(names.map(|entry| entry.unwrap().file_name())), ["db"]);
     }
     for (id, upgrades_again) in [(1, false), (2, true), (2, true)] {
+        cluster.stop(id).await;
+        prepare_rollback(&mut cluster, id, &old).await;
         let node = cluster.node(id);
-        node.terminate();
-        assert!(node.ended(SOON).await.success());
         node.run_as(old.clone());
         node.start();
         assert!(!node.ended(SOON).await.success(), "the older release must reject the new layout");

@@ -113,6 +113,8 @@ async fn opens(release: &str, wal: &'static str, store: &'static str, end: &str)
     extract(release, &name, &data_dir);
     cluster.start_member(1).await;
 
+    let is_migrated = data_dir.join(format!("store/{store}-history")).exists();
+    assert_eq!(is_migrated, store != "memory", "{name}");
     let kept_hash: Value = serde_json::from_slice(&std::fs::read(fixture(release, &format!("{name}.json"))).unwrap()).unwrap();
     let hash = cluster.get_json(1, "/v1/hash").await.unwrap();
     assert_eq!(hash, kept_hash, "{name}");

@@ -249,10 +249,10 @@ fn sled_completes_a_batch_that_exceeds_its_cache() {
     std::thread::spawn(move || {
         for round in 0..2_u8 {
             let mut batch = WriteBatch::default();
-            (0..100_u8).for_each(|key| batch.put(Table::Revision, [key], vec![round; 1 << 20]));
+            (0..100_u8).for_each(|key| batch.put(Table::Idempotency, [key], vec![round; 1 << 20]));
             store.write(batch).unwrap();
         }
-        written.send(store.get(Table::Revision, &[50]).unwrap()).unwrap();
+        written.send(store.get(Table::Idempotency, &[50]).unwrap()).unwrap();
     });
     let value = is_written
         .recv_timeout(std::time::Duration::from_secs(300))

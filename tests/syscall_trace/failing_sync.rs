@@ -298,3 +298,21 @@ fn rule_5_failed_sync_of_the_sled_store_is_an_unclean_shutdown() {
     assert!(!place.data().join("store/CLEAN").exists());
     holds(&place, &serve, acknowledged, "v");
 }
+
+#[test]
+fn rule_5_failed_sync_of_the_history_is_fatal() {
+    for store in ["sled", "rocksdb"].into_iter().take(1 + usize::from(cfg!(feature = "rocksdb"))) {
+        let serve = ["--store", store];
+        let place = after_the_first_start(&serve);
+        let segment = format!("store/{store}-history/0000000000000001");
+        let fault = Fault::of_fdatasync(&[&segment], 1);
+        let mut traced = place.start(&serve, &fault.options(&place.data()));
+        let value = metcd_harness::noise(200_000);
+        let acknowledged = put_until(&traced, &value, || has_failed(&place));
+        assert_exit_message(&mut traced, &place, &segment);
+        drop(traced);
+        failed_once(&place);
+        assert!(!place.data().join("store/CLEAN").exists());
+        holds(&place, &serve, acknowledged, &value);
+    }
+}

@@ -22,14 +22,18 @@ pub fn backend(engine: &str) -> Option<StoreBackend> {
     }
 }
 
-/// Key → number of the batch that wrote it.
-type Model = BTreeMap<Vec<u8>, u64>;
+/// The history has its own files, and the engine has the other table.
+const TABLES: [Table; 2] = [Table::Index, Table::Revision];
 
-fn key(number: u64) -> Vec<u8> {
-    let mut key = format!("key/{number:06}").into_bytes();
+type Key = (Table, Vec<u8>);
+/// Key → number of the batch that wrote it.
+type Model = BTreeMap<Key, u64>;
+
+fn key(number: u64) -> Key {
+    let mut key = format!("key/{number:08}").into_bytes();
     // Some are long.
     key.extend(std::iter::repeat_n(b'x', if number.is_multiple_of(50) { 2_000 } else { 0 }));
-    key
+    (TABLES[number as usize % 2], key)
 }
 
 fn value(seed: u64, batch: u64, key: &[u8]) -> Arc<[u8]> {
@@ -40,9 +44,9 @@ fn value(seed: u64, batch: u64, key: &[u8]) -> Arc<[u8]> {
 }
 
 /// Writes a batch into the model; returns the keys it puts (`true`) or deletes.
-fn step(model: &mut Model, seed: u64, number: u64) -> Vec<(Vec<u8>, bool)> {
+fn step(model: &mut Model, seed: u64, number: u64) -> Vec<(Key, bool)> {
     let mut random = Random(seed ^ (number << 32));
-    let changes: Vec<(Vec<u8>, bool)> = (0..1 + random.below(12))
+    let changes: Vec<(Key, bool)> = (0..1 + random.below(12))
         .map(|_| (key(random.below(KEYS)), random.below(4) > 0))
         .collect();
     for (key, is_put) in &changes {
@@ -54,14 +58,14 @@ fn step(model: &mut Model, seed: u64, number: u64) -> Vec<(Vec<u8>, bool)> {
     changes
 }
 
-fn batch(seed: u64, number: u64, changes: Vec<(Vec<u8>, bool)>) -> WriteBatch {
+fn batch(seed: u64, number: u64, changes: Vec<(Key, bool)>) -> WriteBatch {
     let mut batch = WriteBatch::default();
-    for (key, is_put) in changes {
+    for ((table, key), is_put) in changes {
         if is_put {
             let value = value(seed, number, &key);
-            batch.put(Table::Revision, key, value);
+            batch.put(table, key, value);
         } else {
-            batch.delete(Table::Revision, key);
+            batch.delete(table, key);
         }
     }
     batch.put(Table::Meta, COUNTER, number.to_le_bytes().to_vec());
@@ -73,9 +77,9 @@ fn newest(store: &dyn KvStore) -> Result<u64, StoreError> {
     Ok(counter.map_or(0, |raw| u64::from_le_bytes(raw[..].try_into().unwrap())))
 }
 
-/// Whether the store is made durable after this batch.
+/// Whether the store is made durable after this batch. In the long gaps, RocksDB flushes by itself.
 fn is_last(seed: u64, number: u64) -> bool {
-    Random(seed ^ number).below(10) == 0
+    number % 300 < 100 && Random(seed ^ number).below(10) == 0
 }
 
 /// Writes until killed, and prints the batch number after each sync or close. Without `sync`, it falsely reports batches as durable.
@@ -136,18 +140,20 @@ fn check(store: &dyn KvStore, seed: u64) -> Result<u64, String> {
     (1..=newest).for_each(|number| drop(step(&mut model, seed, number)));
     let mut fault = None;
     let all = (Bound::Unbounded, Bound::Unbounded);
-    let scanned = store.scan(Table::Revision, all, Order::Asc, &mut |key, found| {
-        let is_right = model.remove(key).is_some_and(|batch| value(seed, batch, key)[..] == *found);
-        if is_right {
-            return ControlFlow::Continue(());
-        }
-        fault = Some(format!("after batch {newest}: {} has a wrong value", String::from_utf8_lossy(key)));
-        ControlFlow::Break(())
-    });
-    scanned.map_err(|error| error.to_string())?;
+    for table in TABLES {
+        let scanned = store.scan(table, all, Order::Asc, &mut |key, found| {
+            let batch = model.remove(&(table, key.to_vec()));
+            if batch.is_some_and(|batch| value(seed, batch, key)[..] == *found) {
+                return ControlFlow::Continue(());
+            }
+            fault = Some(format!("after batch {newest}: {} has a wrong value", String::from_utf8_lossy(key)));
+            ControlFlow::Break(())
+        });
+        scanned.map_err(|error| error.to_string())?;
+    }
     match (fault, model.pop_first()) {
         (Some(fault), _) => Err(fault),
-        (None, Some((key, batch))) => Err(format!(
+        (None, Some(((_, key), batch))) => Err(format!(
             "after batch {newest}: {} of batch {batch} is missing",
             String::from_utf8_lossy(&key)
         )),

@@ -20,6 +20,9 @@ pub(crate) use monitored::Monitored;
 /// Maximum length of a record key. A user key has at most 4 KiB, escaping can double it, and the revision is appended.
 pub const MAX_KEY_BYTES: usize = 12 * 1024;
 
+/// The length of each key of [`Table::Revision`].
+pub const ROW_KEY_LEN: usize = 12;
+
 /// No write takes effect between the first records of a descending scan, up to this number.
 pub const ATOMIC_SCAN_RECORDS: usize = 256;
 
@@ -154,7 +157,7 @@ pub trait KvStore: Send + Sync + 'static {
     /// The value of `key`, or `None`.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError>;
 
-    /// Like [`get`](Self::get) for keys of [`Table::Revision`] in ascending order.
+    /// Like [`get`](Self::get) for several keys of [`Table::Revision`]. Neighbors in ascending order can share a read.
     fn get_rows(&self, keys: &[&[u8]]) -> Result<Vec<Option<Arc<[u8]>>>, StoreError> {
         keys.iter().map(|key| self.get(Table::Revision, key)).collect()
     }

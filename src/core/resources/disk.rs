@@ -40,9 +40,9 @@ pub fn bytes_for_snapshots(snapshot_bytes: u64, is_warning: bool) -> u64 {
     if is_warning { snapshot_bytes / 4 * 9 } else { snapshot_bytes * 2 }
 }
 
-/// Returns whether a restart can leave the garbage of a sled store for later. Its file never shrinks.
+/// Returns whether a restart can leave the garbage of a sled store for later. The file of its index never shrinks.
 ///
-/// So the file must stay within the size that docs/sizing.md plans for, five times the keys and their history. The disk
+/// So the files must stay within the size that docs/sizing.md plans for, five times the keys and their history. The disk
 /// must also keep space for a snapshot and the log. Neither is larger than the file, except for a log of up to 1 GiB.
 pub(crate) fn can_garbage_wait(file_bytes: u64, logical_bytes: u64, spare_bytes: u64) -> bool {
     file_bytes <= 5 * logical_bytes && spare_bytes >= (1 << 30) + 2 * file_bytes

@@ -19,7 +19,7 @@ const MIN_REQUEST_BYTES: u64 = 4 << 20;
 const MIN_RETAINED_BYTES: u64 = 4 << 20;
 /// The caches and write buffers of a store on disk.
 const CACHE_BYTES: u64 = 96 << 20;
-/// The part of [`CACHE_BYTES`] that holds RocksDB's copy of the key index. A larger copy counts in addition.
+/// The part of [`CACHE_BYTES`] that holds the key index. A larger index counts in addition.
 const INCLUDED_INDEX_BYTES: u64 = 16 << 20;
 /// No write load takes memory faster.
 const MAX_BYTES_PER_MS: u64 = 2 << 20;

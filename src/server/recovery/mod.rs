@@ -31,8 +31,8 @@ pub(crate) use new_cluster::create;
 pub(crate) use new_cluster::random_cluster_id;
 pub use new_cluster::{Restored, prepare_restore, restore};
 pub use revert::{RevertOptions, revert};
+pub(crate) use start::{Purpose, check_formats, open_checked};
 pub use start::{RecoveredMember, open};
-pub(crate) use start::{check_formats, open_checked};
 pub use survivor::force_new_cluster;
 
 use metcd_core::kv_store::StoreError;

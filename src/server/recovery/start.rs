@@ -45,6 +45,15 @@ pub struct RecoveredMember {
     pub durable_index: u64,
 }
 
+/// The reason for opening a store.
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose {
+    /// A store of an earlier release is migrated. The replay already gets the member's memory for the key index.
+    Serve { index_cache_bytes: Option<u64> },
+    /// The store keeps its format, so that an earlier release can still open it.
+    Read,
+}
+
 /// Checks all format markers before opening any engine. Engines write when they are opened, and sled loses its clean-shutdown marker, so a
 /// later failure would force a rebuild of the store.
 ///
@@ -69,7 +78,7 @@ pub(crate) fn check_formats(config: &Config, data_dir: &DataDir) -> Result<(), R
 /// # Errors
 /// Data is corrupted, missing or belongs to another member.
 pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<RecoveredMember, RecoveryError> {
-    Ok(open_checked(config, data_dir, founds, &mut || Ok(()))?.0)
+    Ok(open_checked(config, data_dir, founds, Purpose::Serve { index_cache_bytes: None }, &mut || Ok(()))?.0)
 }
 
 /// Like [`open`], with a check between the steps that rebuild the store. Also returns the store with its methods for a member.
@@ -77,6 +86,7 @@ pub(crate) fn open_checked(
     config: &Config,
     data_dir: &DataDir,
     founds: Option<u64>,
+    purpose: Purpose,
     check: Check<'_>,
 ) -> Result<(RecoveredMember, Arc<dyn MemberStore>), RecoveryError> {
     let snapshot_dir = data_dir.snapshot_dir();
@@ -90,7 +100,7 @@ pub(crate) fn open_checked(
     {
         super::new_cluster::write_empty(config, &snapshot_dir, cluster_id, 0)?;
     }
-    let (store, mut state) = open_store(config, data_dir, wal.as_mut(), check)?;
+    let (store, mut state) = open_store(config, data_dir, wal.as_mut(), purpose, check)?;
     if config.node.witness {
         state.make_witness()?;
     } else if state.reader().is_witness() {
@@ -143,10 +153,20 @@ fn open_store(
     config: &Config,
     data_dir: &DataDir,
     wal: &mut dyn Wal,
+    purpose: Purpose,
     check: Check<'_>,
 ) -> Result<(Arc<dyn MemberStore>, State), RecoveryError> {
     suspect::discard_corrupted_store(data_dir, wal, check)?;
+    if let Purpose::Serve { .. } = purpose {
+        store::migrate(config.store.backend, &data_dir.store_dir(), check)?;
+    }
     let store = store::open_unchecked(config.store.backend, &data_dir.store_dir())?;
+    if let Purpose::Serve {
+        index_cache_bytes: Some(bytes),
+    } = purpose
+    {
+        store.limit_index_cache(bytes);
+    }
     suspect::check_installation(&*store, data_dir)?;
     let state = open_state(&(store.clone() as Arc<dyn KvStore>), data_dir, check)?;
     let newest = files::newest(&data_dir.snapshot_dir())?.map(|(index, _)| index);
@@ -196,7 +216,7 @@ fn read_log(
 }
 
 /// Opens the durable state and the log of a stopped member. The only modifications are those of a start: completing a snapshot installation
-/// and rebuilding or copying a sled store. The store is closed on return, so only a memory store can be written.
+/// and rebuilding a sled store. The store is closed on return, so only a memory store can be written.
 pub(super) fn open_offline(config: &Config, data_dir: &DataDir) -> Result<(State, Box<dyn Wal>, Recovered), RecoveryError> {
     if data_dir.identity().witness {
         return Err(RecoveryError::Refused(
@@ -206,7 +226,7 @@ pub(super) fn open_offline(config: &Config, data_dir: &DataDir) -> Result<(State
     check_formats(config, data_dir)?;
     let snapshot_dir = data_dir.snapshot_dir();
     let mut wal = wal::open(config.wal.engine, &data_dir.wal_dir(), config.wal.sync)?;
-    let (store, state) = open_store(config, data_dir, wal.as_mut(), &mut || Ok(()))?;
+    let (store, state) = open_store(config, data_dir, wal.as_mut(), Purpose::Read, &mut || Ok(()))?;
     let newest = files::newest(&snapshot_dir)?.map(|(index, _)| index);
     let recovered = log::reconcile_bounds(wal.as_mut(), &state.applied(), newest)?;
     store.close()?;

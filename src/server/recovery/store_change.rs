@@ -114,7 +114,7 @@ fn snapshot_of_store(old: &Config, data_dir: &DataDir, check: Check<'_>) -> Resu
         store::open(StoreBackend::Memory, &data_dir.store_dir())?;
         return Ok(newest);
     }
-    let (found, _) = start::open_checked(old, data_dir, None, check)?;
+    let (found, _) = start::open_checked(old, data_dir, None, start::Purpose::Read, check)?;
     found.store.close()?;
     let view = found.state.snapshot_view();
     let index = view.applied.index;

@@ -4,7 +4,7 @@
 //! lowest free number, so the descriptor of a new connection indicates how many files the process has open.
 
 use metcd_setup::config::Config;
-use metcd_storage::store::StoreBackend;
+use metcd_storage::store::{MAX_HISTORY_FILES, StoreBackend};
 use metcd_storage::wal::WalEngine;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -125,8 +125,8 @@ fn engine_files(config: &Config) -> u64 {
     };
     let store = match config.store.backend {
         StoreBackend::Memory => 0,
-        StoreBackend::Sled => 8,
-        StoreBackend::RocksDb => 272,
+        StoreBackend::Sled => 8 + MAX_HISTORY_FILES,
+        StoreBackend::RocksDb => 192 + MAX_HISTORY_FILES,
     };
     wal + store
 }

@@ -277,7 +277,10 @@ async fn start(
 
     // 1. The log and the store. A member whose log is missing must not create an empty one, with which it could vote twice (rule 9).
     data_dir.check_log()?;
-    let (found, member_store) = recovery::open_checked(&config, data_dir, None, &mut check_stop)?;
+    let purpose = recovery::Purpose::Serve {
+        index_cache_bytes: memory::for_index_cache(),
+    };
+    let (found, member_store) = recovery::open_checked(&config, data_dir, None, purpose, &mut check_stop)?;
     member_store.begin_service();
     if found.state.applied().index == 0 {
         datadir::advertised::write_first(data_dir.path(), &advertised_info(&config, &name))?;

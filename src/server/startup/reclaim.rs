@@ -1,4 +1,4 @@
-//! Frees the disk space of deleted keys while the disk is nearly full. Without new writes, no engine would do that.
+//! Runs the background work of a store on disk. While the disk is nearly full, it also frees the space that the store would keep.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,8 +27,10 @@ pub(super) async fn watch(config: Arc<Config>, store: Arc<dyn MemberStore>, shar
     let mut rest_until = Instant::now();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let adapted = store.clone();
-        let _ = spawn_blocking(move || adapted.adapt_to_disk()).await;
+        let maintained = store.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || maintained.maintain()).await {
+            return shared.fail(Fatal::new(error));
+        }
         // The keys of a compaction leave the store only with their collection, which a slow reader delays.
         if shared.serving().is_err() || !shared.reader.is_collected() {
             continue;

@@ -147,6 +147,12 @@ pub fn temporary_name(path: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
+/// Parses the name of a segment of the log or the history, which has 16 hexadecimal digits.
+pub(crate) fn segment_number(name: &str) -> Option<u64> {
+    let is_one = name.len() == 16 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    is_one.then(|| u64::from_str_radix(name, 16).ok())?
+}
+
 /// Disk space in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {

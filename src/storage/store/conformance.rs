@@ -14,7 +14,7 @@ use proptest::{prelude::*, test_runner::TestRunner};
 #[cfg(feature = "rocksdb")]
 use super::rocksdb::cache_states::CacheState;
 use crate::store::StoreBackend;
-use metcd_core::kv_store::{KvStore, MAX_KEY_BYTES, Op, Order, StoreError, TABLES, Table, WriteBatch};
+use metcd_core::kv_store::{KvStore, MAX_KEY_BYTES, Op, Order, ROW_KEY_LEN, StoreError, TABLES, Table, WriteBatch};
 use metcd_core::testing::random::Random;
 
 type Records = Vec<(Vec<u8>, Vec<u8>)>;
@@ -61,12 +61,18 @@ fn scan(store: &dyn KvStore, table: Table, range: (Bound<&[u8]>, Bound<&[u8]>), 
     found
 }
 
-fn scan_all(store: &dyn KvStore, table: Table) -> Records {
+pub(super) fn scan_all(store: &dyn KvStore, table: Table) -> Records {
     scan(store, table, (Bound::Unbounded, Bound::Unbounded), Order::Asc)
 }
 
+/// Returns ascending keys with three positions per revision.
+pub(super) fn row_key(number: u64) -> [u8; ROW_KEY_LEN] {
+    let key = [&(number / 3).to_be_bytes()[..], &(number as u32 % 3).to_be_bytes()].concat();
+    key.try_into().unwrap()
+}
+
 /// Generates an incompressible pseudorandom value.
-fn value_of(seed: u64, len: usize) -> Vec<u8> {
+pub(super) fn value_of(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed | 1;
     let next = || {
         state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -197,7 +203,7 @@ fn keys_and_values_of_every_size_round_trip(engine: Engine) {
             let mut batch = WriteBatch::default();
             let mut key = vec![b'k'; key_len - 1];
             key.push(i as u8);
-            batch.put(Table::Revision, key, value_of(i as u64, len));
+            batch.put(Table::Idempotency, key, value_of(i as u64, len));
             apply_to_model(&mut model, &batch);
             store.write(batch).unwrap();
         }
@@ -210,16 +216,16 @@ fn keys_and_values_of_every_size_round_trip(engine: Engine) {
             value.len()
         );
     }
-    let expected = model_scan(&model, Table::Revision, (Bound::Unbounded, Bound::Unbounded), Order::Desc);
-    assert!(scan(&*store, Table::Revision, (Bound::Unbounded, Bound::Unbounded), Order::Desc) == expected);
+    let expected = model_scan(&model, Table::Idempotency, (Bound::Unbounded, Bound::Unbounded), Order::Desc);
+    assert!(scan(&*store, Table::Idempotency, (Bound::Unbounded, Bound::Unbounded), Order::Desc) == expected);
     // Long values replaced by short ones and short by long leave nothing behind.
     let (last, first) = (model.len() - 1, 0);
     for (i, ((table, key), value)) in model.iter_mut().enumerate() {
         *value = value_of(9, if i == first { 300_000 } else { last - i });
         put(&*store, *table, key, value);
     }
-    let expected = model_scan(&model, Table::Revision, (Bound::Unbounded, Bound::Unbounded), Order::Asc);
-    assert!(scan_all(&*store, Table::Revision) == expected);
+    let expected = model_scan(&model, Table::Idempotency, (Bound::Unbounded, Bound::Unbounded), Order::Asc);
+    assert!(scan_all(&*store, Table::Idempotency) == expected);
 }
 
 fn oversized_key_rejects_the_entire_batch(engine: Engine) {
@@ -237,12 +243,12 @@ fn tables_are_independent_and_clear_empties_all(engine: Engine) {
     let store = open(engine, dir.path());
     let mut batch = WriteBatch::default();
     for table in TABLES {
-        batch.put(table, *b"key", [table as u8]);
-        batch.put(table, [0xff; 40], value_of(table as u64, 10_000));
+        batch.put(table, row_key(1), [table as u8]);
+        batch.put(table, [0xff; ROW_KEY_LEN], value_of(table as u64, 10_000));
     }
     store.write(batch).unwrap();
     for table in TABLES {
-        assert_eq!(get(&*store, table, b"key"), Some(vec![table as u8]));
+        assert_eq!(get(&*store, table, &row_key(1)), Some(vec![table as u8]));
         assert_eq!(scan_all(&*store, table).len(), 2);
     }
     store.sync().unwrap();
@@ -269,9 +275,9 @@ fn data_survives_close_and_reopen(engine: Engine) {
         }
         for i in 0..200 {
             let mut batch = WriteBatch::default();
-            batch.put(Table::Revision, (round * 1000 + i).to_be_bytes(), value_of(i, (i * i / 4) as usize));
+            batch.put(Table::Revision, row_key(round * 1000 + i), value_of(i, (i * i / 4) as usize));
             batch.put(Table::Meta, *b"applied", i.to_be_bytes());
-            batch.delete(Table::Revision, (round * 500 + i).to_be_bytes());
+            batch.delete(Table::Revision, row_key(round * 500 + i));
             apply_to_model(&mut model, &batch);
             store.write(batch).unwrap();
         }
@@ -382,7 +388,7 @@ fn flip_a_bit(engine: Engine, table: Table) {
     let records = 200_u64;
     let value = |i: u64| value_of(i, 500);
     for i in 0..records {
-        put(&*store, table, &i.to_be_bytes(), &value(i));
+        put(&*store, table, &row_key(i), &value(i));
     }
     store.close().unwrap();
     drop(store);
@@ -398,7 +404,7 @@ fn flip_a_bit(engine: Engine, table: Table) {
     }
     let mut errors = 0;
     for i in 0..records {
-        match store.get(table, &i.to_be_bytes()) {
+        match store.get(table, &row_key(i)) {
             Ok(Some(found)) => assert_eq!(*found, *value(i), "record {i} differs from the written value"),
             Ok(None) => panic!("record {i} was lost silently"),
             Err(_) => errors += 1,
@@ -409,7 +415,7 @@ fn flip_a_bit(engine: Engine, table: Table) {
         ControlFlow::Continue(())
     });
     assert!(scanned.is_err(), "a scan has passed the corruption");
-    let rows = store.get_rows(&[&99_u64.to_be_bytes(), &100_u64.to_be_bytes()]);
+    let rows = store.get_rows(&[&row_key(99), &row_key(100)]);
     assert_eq!(rows.is_err(), table == Table::Revision);
 }
 
@@ -459,9 +465,21 @@ fn any_action() -> impl Strategy<Value = Action> {
 }
 
 /// Keys of different lengths, some of them prefixes of others.
-fn key_of(n: u16) -> Vec<u8> {
+fn key_of(table: Table, n: u16) -> Vec<u8> {
+    if table == Table::Revision {
+        return row_key(n.into()).into();
+    }
     let mut key = vec![b'/'; usize::from(n % 7) * 5];
     key.extend_from_slice(&(n / 7).to_be_bytes());
+    key
+}
+
+/// A bound can be shorter or longer than the key of a row.
+fn bound_of(table: Table, n: u16) -> Vec<u8> {
+    let mut key = key_of(table, n);
+    if table == Table::Revision {
+        key.resize([ROW_KEY_LEN, 8, ROW_KEY_LEN + 1, ROW_KEY_LEN, 0][usize::from(n % 5)], 0);
+    }
     key
 }
 
@@ -479,15 +497,15 @@ fn run_against_model(engine: Engine, actions: Vec<Action>) {
                 let mut batch = WriteBatch::default();
                 for (i, (table, key, len)) in ops.into_iter().enumerate() {
                     match len {
-                        Some(len) => batch.put(table, key_of(key), value_of((step * 1000 + i) as u64, len)),
-                        None => batch.delete(table, key_of(key)),
+                        Some(len) => batch.put(table, key_of(table, key), value_of((step * 1000 + i) as u64, len)),
+                        None => batch.delete(table, key_of(table, key)),
                     }
                 }
                 apply_to_model(&mut model, &batch);
                 store.write(batch).unwrap();
             }
             Action::Scan(table, low, high, order) => {
-                let (low, high) = (low.map(key_of), high.map(key_of));
+                let (low, high) = (low.map(|n| bound_of(table, n)), high.map(|n| bound_of(table, n)));
                 let range = (key_bound(&low), key_bound(&high));
                 assert!(
                     scan(&*store, table, range, order) == model_scan(&model, table, range, order),
@@ -514,7 +532,7 @@ fn run_against_model(engine: Engine, actions: Vec<Action>) {
             assert!(get(&*store, table, &key) == Some(value));
         }
     }
-    let mut keys = Vec::from_iter((0..600).map(key_of));
+    let mut keys = Vec::from_iter((0..600).map(|n| key_of(Table::Revision, n)));
     keys.sort();
     let rows = store.get_rows(&Vec::from_iter(keys.iter().map(Vec::as_slice))).unwrap();
     let expected = keys.into_iter().map(|key| model.get(&(Table::Revision, key)).map(Vec::as_slice));
@@ -540,20 +558,20 @@ fn keys_with_runs_of_extreme_bytes_keep_their_order(engine: Engine) {
         for number in 0..100 {
             let key = random_key();
             if number % 10 == 9 {
-                batch.delete(Table::Revision, key.clone());
-                model.remove(&(Table::Revision, key));
+                batch.delete(Table::Index, key.clone());
+                model.remove(&(Table::Index, key));
             } else {
                 let value = value_of(round, if number == 0 { 9000 } else { 8 });
-                batch.put(Table::Revision, key.clone(), value.clone());
-                model.insert((Table::Revision, key), value);
+                batch.put(Table::Index, key.clone(), value.clone());
+                model.insert((Table::Index, key), value);
             }
         }
         store.write(batch).unwrap();
     }
     let check = |range: (Bound<&[u8]>, Bound<&[u8]>)| {
         for order in [Order::Asc, Order::Desc] {
-            let expected = model_scan(&model, Table::Revision, range, order);
-            assert!(scan(&*store, Table::Revision, range, order) == expected, "{order:?} in {range:?}");
+            let expected = model_scan(&model, Table::Index, range, order);
+            assert!(scan(&*store, Table::Index, range, order) == expected, "{order:?} in {range:?}");
         }
     };
     check((Bound::Unbounded, Bound::Unbounded));

@@ -1,9 +1,10 @@
 //! The store directory: one engine directory per *generation*, and a `STORE` file that names the current generation.
 //!
 //! ```text
-//! store/STORE        engine, format, generation, `fence` (checksummed, replaced atomically)
-//! store/CLEAN        generation and newest batch (checksummed), present only after a clean close
-//! store/<engine>-3/  the engine's files
+//! store/STORE              engine, format, generation, `fence` (checksummed, replaced atomically)
+//! store/CLEAN              generation and newest batch (checksummed), present only after a clean close
+//! store/<engine>-3/        the engine's files
+//! store/<engine>-history/  the segments of the history, for each generation
 //! ```
 //!
 //! *Invariants*
@@ -26,15 +27,20 @@ use parking_lot::Mutex;
 use crate::disk;
 use crate::store::StoreBackend;
 
-const FILE_NAME: &str = "STORE";
+pub(super) const FILE_NAME: &str = "STORE";
 const CLEAN_NAME: &str = "CLEAN";
+const HISTORY: &str = "history";
 /// Releases up to 0.5.0 name this field of `CLEAN` `batch`. They cannot read escaped keys, and rebuild a store without their field.
 const ESCAPED_BATCH: &str = "escaped_batch";
 
-/// The format that this build reads and writes. sled format 1 had neither `CLEAN` nor a snapshot to rebuild from, so the two formats are
-/// incompatible in both directions.
-fn format_of(engine: &str) -> u64 {
-    if engine == "sled" { 2 } else { 1 }
+/// Returns the oldest format that this build reads, and the current one. Up to 0.9.0, an engine on disk had the history too. sled's
+/// format 1 had neither `CLEAN` nor a snapshot to rebuild from.
+fn formats_of(engine: &str) -> (u64, u64) {
+    match engine {
+        "sled" => (2, 3),
+        "rocksdb" => (1, 2),
+        _ => (1, 1),
+    }
 }
 
 /// Contents of the `STORE` file.
@@ -44,6 +50,8 @@ pub(super) struct Marker {
     pub(super) generation: u64,
     /// Number of the last batch known to be durable in it.
     pub(super) fence: u64,
+    /// Whether the store has the older of its [formats](formats_of).
+    pub(super) needs_migration: bool,
 }
 
 /// Contents of the `CLEAN` file.
@@ -51,14 +59,9 @@ pub(super) struct Marker {
 pub(super) struct CleanClose {
     pub(super) batch: u64,
     pub(super) has_escaped_keys: bool,
-    /// A start has begun to copy the store. Earlier releases ignore this field.
-    pub(super) is_being_copied: bool,
     /// A read has met corruption or an I/O error. Earlier releases ignore this field.
     pub(super) has_failed_read: bool,
 }
-
-/// Marker of a new store.
-const FIRST: Marker = Marker { generation: 1, fence: 0 };
 
 /// A store's directory, opened for one engine.
 #[derive(Debug)]
@@ -73,11 +76,7 @@ impl StoreDir {
     pub(super) fn open(dir: &Path, engine: &'static str) -> Result<StoreDir, StoreError> {
         let marker = match read(dir, engine)? {
             Some(marker) => marker,
-            None => {
-                create_dir_durably(&engine_dir(dir, engine, FIRST.generation))?;
-                replace(dir, engine, FIRST)?;
-                FIRST
-            }
+            None => create(dir, engine, 1)?,
         };
         let opened = StoreDir {
             dir: dir.to_owned(),
@@ -102,6 +101,10 @@ impl StoreDir {
         engine_dir(&self.dir, self.engine, self.marker().generation)
     }
 
+    pub(super) fn history(&self) -> PathBuf {
+        self.dir.join(format!("{}-{HISTORY}", self.engine))
+    }
+
     /// Whether the current generation has no files yet.
     pub(super) fn is_new(&self) -> Result<bool, StoreError> {
         let current = self.current();
@@ -113,9 +116,6 @@ impl StoreDir {
     pub(super) fn mark_clean(&self, closed: CleanClose) -> Result<(), StoreError> {
         let name = if closed.has_escaped_keys { ESCAPED_BATCH } else { "batch" };
         let mut body = format!("generation {}\n{name} {}", self.marker().generation, closed.batch);
-        if closed.is_being_copied {
-            body += "\ncopying 1";
-        }
         if closed.has_failed_read {
             body += "\nfailed_read 1";
         }
@@ -197,20 +197,24 @@ impl StoreDir {
         let next = Marker {
             generation: marker.generation + 1,
             fence: 0,
+            ..*marker
         };
         replace(&self.dir, self.engine, next)?;
         *marker = next;
         Ok(())
     }
 
-    /// Removes every engine directory but the current one.
+    /// Removes every engine directory but the current one, and the history of an interrupted migration.
     pub(super) fn remove_other_generations(&self) -> Result<(), StoreError> {
-        let current = self.current();
+        let mut kept = vec![self.current()];
+        if !self.marker().needs_migration {
+            kept.push(self.history());
+        }
         let prefix = format!("{}-", self.engine);
         let failed = |error| io_error("listing", &self.dir, error);
         for entry in fs::read_dir(&self.dir).map_err(failed)? {
             let entry = entry.map_err(failed)?;
-            if entry.file_name().to_string_lossy().starts_with(&prefix) && entry.path() != current {
+            if entry.file_name().to_string_lossy().starts_with(&prefix) && !kept.contains(&entry.path()) {
                 remove_tree(&entry.path())?;
             }
         }
@@ -218,11 +222,36 @@ impl StoreDir {
     }
 }
 
+impl Marker {
+    fn new(generation: u64) -> Marker {
+        Marker {
+            generation,
+            fence: 0,
+            needs_migration: false,
+        }
+    }
+}
+
+/// Creates an empty store.
+pub(super) fn create(dir: &Path, engine: &str, generation: u64) -> Result<Marker, StoreError> {
+    create_dir_durably(&engine_dir(dir, engine, generation))?;
+    replace(dir, engine, Marker::new(generation))?;
+    Ok(Marker::new(generation))
+}
+
+/// Creates an empty store of 0.9.0.
+#[cfg(test)]
+pub(super) fn create_old_store(dir: &Path, backend: StoreBackend) {
+    let mut marker = create(dir, backend.name(), 1).unwrap();
+    marker.needs_migration = true;
+    replace(dir, backend.name(), marker).unwrap();
+}
+
 /// Assigns the directory to an engine without files. Fails if it belongs to another engine.
 pub(super) fn claim(dir: &Path, engine: &str) -> Result<(), StoreError> {
     if read(dir, engine)?.is_none() {
         create_dir_durably(dir)?;
-        replace(dir, engine, FIRST)?;
+        replace(dir, engine, Marker::new(1))?;
     }
     Ok(())
 }
@@ -259,7 +288,7 @@ pub fn discard_at_next_open(dir: &Path) -> Result<(), StoreError> {
     StoreDir::open(dir, "sled")?.discard()
 }
 
-/// Moves the closed store in `next` to `dir`, which belongs to another engine until the last rename.
+/// Moves the closed store in `next` to `dir`, which has another engine or an older generation until the last rename.
 pub fn adopt(next: &Path, dir: &Path) -> Result<(), StoreError> {
     let failed = |error| io_error("moving", next, error);
     for entry in fs::read_dir(next)
@@ -284,7 +313,7 @@ pub fn remove_other_engines(dir: &Path, owner: StoreBackend) -> Result<(), Store
         if name == CLEAN_NAME && owner != StoreBackend::Sled {
             fs::remove_file(dir.join(name)).map_err(failed)?;
         } else if let Some((engine, generation)) = name.split_once('-')
-            && generation.parse::<u64>().is_ok()
+            && (generation == HISTORY || generation.parse::<u64>().is_ok())
             && StoreBackend::named(engine).is_some_and(|engine| engine != owner)
         {
             remove_tree(&dir.join(name))?;
@@ -294,7 +323,7 @@ pub fn remove_other_engines(dir: &Path, owner: StoreBackend) -> Result<(), Store
 }
 
 /// The marker, if there is one.
-fn read(dir: &Path, engine: &str) -> Result<Option<Marker>, StoreError> {
+pub(super) fn read(dir: &Path, engine: &str) -> Result<Option<Marker>, StoreError> {
     let path = dir.join(FILE_NAME);
     match fs::read_to_string(&path) {
         Ok(text) => parse(&text, engine, &path).map(Some),
@@ -313,16 +342,16 @@ fn parse(text: &str, engine: &str, path: &Path) -> Result<Marker, StoreError> {
     let body = checked_body(text).ok_or_else(corrupted)?;
     let number = |name: &str| field(body, name).and_then(|value| value.parse::<u64>().ok()).ok_or_else(corrupted);
     let found = field(body, "engine").ok_or_else(corrupted)?;
-    let (format, known) = (number("format")?, format_of(found));
+    let (format, (oldest, known)) = (number("format")?, formats_of(found));
     if format > known {
         return Err(StoreError::Refused(format!(
             "{} has format {format}, this build reads up to {known}: start the newer version, or use another data directory",
             path.display()
         )));
     }
-    if format < known {
+    if format < oldest {
         return Err(StoreError::Refused(format!(
-            "{} has format {format}, this build reads {known}: start the older version and take a backup to restore with this one, or remove \
+            "{} has format {format}, this build reads {oldest} or later: start the older version and take a backup to restore with this one, or remove \
              this member and add it again under a new id with an empty data directory",
             path.display()
         )));
@@ -336,6 +365,7 @@ fn parse(text: &str, engine: &str, path: &Path) -> Result<Marker, StoreError> {
     Ok(Marker {
         generation: number("generation")?,
         fence: number("fence")?,
+        needs_migration: format < known,
     })
 }
 
@@ -363,14 +393,14 @@ fn parse_clean(bytes: &[u8], generation: u64) -> Option<CleanClose> {
     Some(CleanClose {
         batch: escaped_batch.or(number("batch"))?,
         has_escaped_keys: escaped_batch.is_some(),
-        is_being_copied: number("copying").is_some(),
         has_failed_read: number("failed_read").is_some(),
     })
 }
 
 fn replace(dir: &Path, engine: &str, marker: Marker) -> Result<(), StoreError> {
-    let Marker { generation, fence } = marker;
-    let format = format_of(engine);
+    let Marker { generation, fence, .. } = marker;
+    let (oldest, current) = formats_of(engine);
+    let format = if marker.needs_migration { oldest } else { current };
     write_durably(
         dir,
         FILE_NAME,
@@ -401,13 +431,19 @@ pub(super) fn remove_tree(dir: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// Fails as a write on a full disk would, unless `bytes` are free.
-pub(super) fn require_space(what: &str, dir: &Path, bytes: u64) -> Result<(), StoreError> {
-    let free = disk::free_bytes(dir).map_err(|error| io_error("measuring the free space of", dir, error))?;
-    if free < bytes {
+/// Fails as a write on a full disk would, unless `bytes` can be written.
+pub(super) fn require_writable(what: &str, dir: &Path, bytes: u64) -> Result<(), StoreError> {
+    let writable = fs::File::open(dir).and_then(|dir| disk::writable_bytes(&dir));
+    if writable.map_err(|error| io_error("measuring the free space of", dir, error))? < bytes {
         return Err(io_error(what, dir, rustix::io::Errno::NOSPC.into()));
     }
     Ok(())
+}
+
+/// Returns the size for the files of a store: a sixteenth of the default of `limits.min_free_disk`, so that rewrites fit into that margin.
+pub(super) fn file_bytes(dir: &Path) -> u64 {
+    let margin = disk::space(dir).map_or(u64::MAX, |space| space.min_free(None));
+    (margin / 16).clamp(1 << 20, 16 << 20)
 }
 
 /// An [`StoreError::Io`] that names the file.
@@ -441,9 +477,9 @@ mod tests {
     #[test]
     fn another_format_is_rejected_without_changes() {
         for (format, engine, advice) in [
-            (3, "sled", "start the newer version"),
+            (4, "sled", "start the newer version"),
             (1, "sled", "add it again under a new id"),
-            (2, "rocksdb", "start the newer version"),
+            (3, "rocksdb", "start the newer version"),
         ] {
             let dir = tempfile::tempdir().unwrap();
             let body = format!("metcd-store\nformat {format}\nengine {engine}\ngeneration 1\nfence 0");
@@ -465,7 +501,6 @@ mod tests {
         let closed = CleanClose {
             batch: 7,
             has_escaped_keys: true,
-            is_being_copied: false,
             has_failed_read: true,
         };
         opened.mark_clean(closed).unwrap();

@@ -1,9 +1,11 @@
-//! The engines of `KvStore` on disk, sled and RocksDB, and the selection of an engine by [`open()`].
+//! The engines of `KvStore` on disk, sled and RocksDB, the files of their [`history`], and the selection of an engine by [`open()`].
 
 #[cfg(test)]
 mod conformance;
 mod files;
+mod history;
 mod member;
+mod migration;
 mod open;
 #[cfg(feature = "rocksdb")]
 mod rocksdb;
@@ -14,7 +16,11 @@ mod tagged;
 use serde::{Deserialize, Serialize};
 
 pub use files::{adopt, discard_at_next_open, has_failed_read, remove_other_engines, stored_backend};
+pub use history::MAX_HISTORY_FILES;
+#[cfg(any(feature = "fuzzing", debug_assertions))]
+pub(crate) use history::fuzz_leaf;
 pub use member::{MemberStore, SpaceNeed, is_disk_full};
+pub use migration::migrate;
 pub use open::{check, open, open_unchecked};
 pub use scratch::Scratch;
 

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use super::history::History;
+use super::member::DiskEngine;
 #[cfg(feature = "rocksdb")]
 use super::rocksdb;
 use super::{MemberStore, files, sled};
@@ -29,15 +31,23 @@ pub fn open_unchecked(backend: StoreBackend, dir: &Path) -> Result<Arc<dyn Membe
             files::claim(dir, "memory")?;
             Ok(Arc::new(MemoryStore::new()))
         }
-        StoreBackend::Sled => Ok(Arc::new(sled::SledStore::open(dir, sled::DEFAULT_CACHE_BYTES)?)),
+        StoreBackend::Sled => with_history(sled::SledStore::open(dir, sled::DEFAULT_CACHE_BYTES)?),
         #[cfg(feature = "rocksdb")]
-        StoreBackend::RocksDb => Ok(Arc::new(rocksdb::RocksDbStore::open_unchecked(dir)?)),
+        StoreBackend::RocksDb => with_history(rocksdb::RocksDbStore::open_unchecked(dir)?),
         #[cfg(not(feature = "rocksdb"))]
         StoreBackend::RocksDb => Err(StoreError::Refused(
             "this build has no RocksDB; build it with `cargo build --release --features rocksdb`, or choose store.backend = \"sled\""
                 .into(),
         )),
     }
+}
+
+/// Completes an engine to a store. Before its [migration](super::migrate), the engine has the history itself.
+pub(super) fn with_history(engine: impl DiskEngine) -> Result<Arc<dyn MemberStore>, StoreError> {
+    if engine.files().marker().needs_migration {
+        return Ok(Arc::new(engine));
+    }
+    Ok(Arc::new(History::open(Box::new(engine))?))
 }
 
 /// Checks the engine and format of a directory like [`open`], without modifying it.

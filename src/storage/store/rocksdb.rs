@@ -7,12 +7,14 @@
 //! *Invariants*
 //! - A sync makes the number of the newest batch durable under the key `0`, and then updates the durability record. An engine that
 //!   recovers to an older batch keeps that number until the loss is dismissed, so that no later write hides it.
+//! - Each flush first syncs the files of the history, also a flush that RocksDB starts itself ([`barrier`]).
 //! - No sync overlaps the replacement of the database. It would record the number of the old database for the new one.
 //! - The records of a snapshot arrive in key order, so RocksDB can move their files between its levels without rewriting them. A file that
 //!   also had the key `0` would overlap all others. Only a batch that changes the first table therefore contains its number.
 //! - Blocks are checksummed (XXH3) and verified on every read. With paranoid checks, corruption causes an error instead of missing data
 //!   (rule 8).
 
+mod barrier;
 #[cfg(test)]
 pub(super) mod cache_states;
 mod range_cache;
@@ -28,19 +30,19 @@ use rocksdb::{
     Options, ReadOptions, SliceTransform, WriteOptions,
 };
 
+use self::barrier::Barrier;
 use self::range_cache::RangeCache;
-use self::space::{Compactions, FILES_THAT_STOP_FLUSHES, FILES_THAT_STOP_WRITES, Sizes, require_writable};
+use self::space::{Compactions, FILES_THAT_STOP_FLUSHES, FILES_THAT_STOP_WRITES, Sizes};
 use self::sweeper::{FEW_TOMBSTONES, Sweeper, passed_tombstones};
-use super::files::{StoreDir, io_error};
+use super::files::{StoreDir, io_error, require_writable};
+use super::history::Segments;
+use super::member::DiskEngine;
 use super::tagged::{lower_bound, set_tagged, tagged, upper_bound};
 use super::{MemberStore, SpaceNeed};
 use crate::disk::SpaceWait;
 
 /// With the [`RangeCache`] of the smallest member, the caches have 64 MiB.
 const BLOCK_CACHE_BYTES: usize = 48 << 20;
-/// One of this many reads of the history adds its blocks to the cache. Each insertion evicts a block, which costs as much as the read.
-/// Blocks that are read often, such as those of the indexes and filters, still get there.
-const READS_PER_FILL: u32 = 16;
 /// Four shards instead of the default 64. An unpartitioned filter written by an earlier release would fill most of such a small shard,
 /// and would be reread from disk for every key.
 const CACHE_SHARD_BITS: i32 = 2;
@@ -52,6 +54,7 @@ const BATCH_KEY: &[u8] = &[0];
 pub(crate) struct RocksDbStore {
     files: StoreDir,
     sizes: Sizes,
+    barrier: Barrier,
     /// Held during a sync, a replacement of the database and a change of its options. It precedes the other locks.
     maintenance: Mutex<Compactions>,
     /// Replaced when the store is cleared.
@@ -74,16 +77,18 @@ struct BatchNumbers {
 }
 
 impl RocksDbStore {
-    /// Opens or creates the store in `dir`.
+    #[cfg(test)]
     pub(super) fn open(dir: &Path) -> Result<RocksDbStore, StoreError> {
         let store = RocksDbStore::open_unchecked(dir)?;
         store.suspected_loss().map_or(Ok(store), Err)
     }
 
+    /// Opens or creates the store in `dir`.
     pub(super) fn open_unchecked(dir: &Path) -> Result<RocksDbStore, StoreError> {
         let files = StoreDir::open(dir, "rocksdb")?;
         let sizes = Sizes::for_disk_of(dir);
-        let db = open_db(&files.current(), &options(sizes)?)?;
+        let barrier = Barrier::default();
+        let db = open_db(&files.current(), &options(sizes, &barrier)?)?;
         let batch = newest_batch(&db)?;
         let batches = BatchNumbers {
             newest: batch,
@@ -96,6 +101,7 @@ impl RocksDbStore {
         Ok(RocksDbStore {
             files,
             sizes,
+            barrier,
             maintenance: Mutex::new(Compactions::Running),
             sweeper: sweeper.map_err(|error| io_error("starting a thread for", dir, error))?,
             db,
@@ -115,6 +121,9 @@ impl RocksDbStore {
                 Op::Delete { .. } => encoded.delete(&key),
             }
         }
+        if ops.iter().any(|op| op.table() == Table::Revision) {
+            self.barrier.add_to_batch(&mut encoded);
+        }
         let mut batches = self.batches.lock();
         let newest = batches.newest + 1;
         let stores_number = stores_number && !batches.is_behind;
@@ -133,7 +142,7 @@ impl RocksDbStore {
 
     fn replace_database(&self) -> Result<(), StoreError> {
         let mut batches = self.batches.lock();
-        let open_next = || open_db(&self.files.prepare_next()?, &options(self.sizes)?);
+        let open_next = || open_db(&self.files.prepare_next()?, &options(self.sizes, &self.barrier)?);
         let next = self.space.retry(open_next, crate::store::is_disk_full)?;
         self.space.retry(|| self.files.switch_to_next(), crate::store::is_disk_full)?;
         // A manual compaction would keep the lock until its end.
@@ -223,7 +232,7 @@ fn failed_to_open(error: rocksdb::Error) -> StoreError {
 }
 
 /// Options for a bounded memory (cache, memtables, open files) and a disk close to the live bytes.
-fn options(sizes: Sizes) -> Result<Options, StoreError> {
+fn options(sizes: Sizes, barrier: &Barrier) -> Result<Options, StoreError> {
     let mut cache = LruCacheOptions::default();
     cache.set_capacity(BLOCK_CACHE_BYTES);
     cache.set_num_shard_bits(CACHE_SHARD_BITS);
@@ -242,16 +251,12 @@ fn options(sizes: Sizes) -> Result<Options, StoreError> {
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     blocks.set_format_version(6);
 
-    // A file with the end of the index and the newest history would overlap all older history. Files of one table can change their level
-    // without being rewritten.
-    let partitioner = "sst_partitioner_factory={id=SstPartitionerFixedPrefixFactory;length=1}";
     // A compaction keeps the uncompressed index of its output in memory. Between two versions of a key, the index needs that whole key,
     // so it can be a hundred times as large as the compressed records. It must count toward the size of the file. RocksDB
     // splits no file of level 0, so a merge within that level can still need more.
     let size_with_index = "target_file_size_is_upper_bound=true";
-    // The bindings have no methods for these options.
-    let text = format!("{partitioner};{size_with_index}");
-    let mut options = Options::default().get_options_from_string(text).map_err(failed)?;
+    let mut options = Options::default().get_options_from_string(size_with_index).map_err(failed)?;
+    barrier.add_to(&mut options);
     options.create_if_missing(true);
     options.set_block_based_table_factory(&blocks);
     // The filters then also serve the scan for the newest version of a key. RocksDB ignores this for a file of an earlier release.
@@ -269,12 +274,12 @@ fn options(sizes: Sizes) -> Result<Options, StoreError> {
     options.set_max_background_jobs(2);
     // One large flush at the end of a table file would delay appends to the log.
     options.set_bytes_per_sync(2 << 20);
-    options.set_max_open_files(256);
+    options.set_max_open_files(176);
     options.set_max_manifest_file_size(crate::engines::rocksdb::MAX_MANIFEST_BYTES);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);
     options.set_paranoid_checks(true);
-    // History is deleted in write order. Compacting files that are mostly tombstones reclaims their space automatically.
+    // Compacting files that are mostly tombstones reclaims their space automatically.
     options.add_compact_on_deletion_collector_factory(4096, 1024, 0.5);
     Ok(options)
 }
@@ -299,17 +304,6 @@ fn unfiltered() -> ReadOptions {
     read
 }
 
-/// Returns whether the next read of a table adds its blocks to the cache.
-fn fills_cache(table: Table) -> bool {
-    table != Table::Revision || rand::random_ratio(1, READS_PER_FILL)
-}
-
-fn lookup_options(table: Table) -> ReadOptions {
-    let mut read = ReadOptions::default();
-    read.fill_cache(fills_cache(table));
-    read
-}
-
 fn newest_batch(db: &DB) -> Result<u64, StoreError> {
     match db.get_pinned(BATCH_KEY).map_err(failed)? {
         Some(bytes) => match <[u8; 8]>::try_from(&*bytes) {
@@ -323,21 +317,8 @@ fn newest_batch(db: &DB) -> Result<u64, StoreError> {
 impl KvStore for RocksDbStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError> {
         let db = self.db.read();
-        let value = db.get_pinned_opt(tagged(table, key), &lookup_options(table)).map_err(failed)?;
+        let value = db.get_pinned(tagged(table, key)).map_err(failed)?;
         Ok(value.map(|bytes| Arc::from(&*bytes)))
-    }
-
-    fn get_rows(&self, keys: &[&[u8]]) -> Result<Vec<Option<Arc<[u8]>>>, StoreError> {
-        let keys = Vec::from_iter(keys.iter().map(|key| tagged(Table::Revision, key)));
-        let db = self.db.read();
-        let family = db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME);
-        let family = family.ok_or_else(|| StoreError::Engine("rocksdb: the database could not be reopened".into()))?;
-        let is_sorted = true;
-        let values = db.batched_multi_get_cf_opt(family, &keys, is_sorted, &lookup_options(Table::Revision));
-        let rows = values
-            .into_iter()
-            .map(|value| Ok(value.map_err(failed)?.map(|bytes| Arc::from(&*bytes))));
-        rows.collect()
     }
 
     fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {
@@ -345,7 +326,7 @@ impl KvStore for RocksDbStore {
         if rest.is_empty() {
             return Ok(());
         }
-        // The history is large, and is deleted in write order, which RocksDB compacts automatically.
+        // Only a start reads the leaves of the history.
         let is_swept = table != Table::Revision;
         let mut delayed_writes = None;
         if is_swept {
@@ -360,7 +341,7 @@ impl KvStore for RocksDbStore {
             read.set_prefix_same_as_start(true);
         }
         read.set_iterate_range(rest.clone());
-        read.fill_cache(fills_cache(table));
+        read.fill_cache(is_swept);
         let db = self.db.read();
         let passed_before = passed_tombstones();
         let mut visited = 0;
@@ -482,12 +463,31 @@ impl MemberStore for RocksDbStore {
         self.cache.bytes() as u64
     }
 
-    fn adapt_to_disk(&self) {
+    fn maintain(&self) -> Result<(), StoreError> {
         self.pause_or_resume_compactions();
+        Ok(())
     }
 
     fn reclaim_space(&self, need: SpaceNeed) -> Result<(), StoreError> {
         self.compact_deletions(need)
+    }
+}
+
+impl DiskEngine for RocksDbStore {
+    fn files(&self) -> &StoreDir {
+        &self.files
+    }
+
+    fn sync_first(&self, segments: Arc<Segments>) {
+        self.barrier.guard(segments);
+    }
+
+    fn prevent_rollback(&self) -> Result<(), StoreError> {
+        if self.space.is_enabled() {
+            self.flush_if_it_fits()
+        } else {
+            self.sync()
+        }
     }
 }
 

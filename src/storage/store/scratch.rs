@@ -8,6 +8,7 @@ use std::sync::Arc;
 use metcd_core::kv_store::{KeyRange, KvStore, Order, StoreError, Table, Visitor, WriteBatch};
 
 use super::files::remove_tree;
+use super::open::with_history;
 use super::sled::SledStore;
 
 /// Page cache size. Smaller than in the server, because tools make a single pass.
@@ -18,7 +19,7 @@ const LARGE_BYTES: u64 = 128 << 20;
 
 /// A store that is deleted on drop. The field order closes the engine before its files are removed.
 pub struct Scratch {
-    inner: Box<dyn KvStore>,
+    inner: Arc<dyn KvStore>,
     dir: Removed,
 }
 
@@ -40,10 +41,10 @@ impl Scratch {
     pub fn for_size(dir: &Path, bytes: u64) -> Result<Arc<Scratch>, StoreError> {
         remove_tree(dir)?;
         let dir = Removed(dir.to_owned());
-        let inner: Box<dyn KvStore> = match bytes {
+        let inner = match bytes {
             #[cfg(feature = "rocksdb")]
-            LARGE_BYTES.. => Box::new(super::rocksdb::RocksDbStore::open(&dir.0)?),
-            _ => Box::new(SledStore::open(&dir.0, CACHE_BYTES)?),
+            LARGE_BYTES.. => with_history(super::rocksdb::RocksDbStore::open_unchecked(&dir.0)?)?,
+            _ => with_history(SledStore::open(&dir.0, CACHE_BYTES)?)?,
         };
         Ok(Arc::new(Scratch { inner, dir }))
     }
@@ -59,6 +60,10 @@ impl Drop for Removed {
 impl KvStore for Scratch {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError> {
         self.inner.get(table, key)
+    }
+
+    fn get_rows(&self, keys: &[&[u8]]) -> Result<Vec<Option<Arc<[u8]>>>, StoreError> {
+        self.inner.get_rows(keys)
     }
 
     fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {

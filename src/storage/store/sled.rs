@@ -11,8 +11,8 @@
 //! - `close` syncs all pending writes and creates the `CLEAN` marker with the newest batch number. No writes follow. `open` removes the
 //!   marker before sled touches a file. A generation without a matching marker is discarded and rebuilt from a snapshot and the log.
 //! - The marker records a failed read. The next start then rebuilds the store too, if the snapshot and the log are intact.
-//! - sled gets each tree key in the form of [`escape`](mod@escape). A store that 0.5.0 or an earlier release has closed is copied into that form.
-//!   If the copy fails, the store keeps its form until the next start.
+//! - sled gets each tree key in the form of [`escape`](mod@escape). A store that 0.5.0 or an earlier release has closed gets that form
+//!   with its [migration](super::migrate).
 
 mod entry;
 mod escape;
@@ -29,7 +29,7 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -38,23 +38,22 @@ use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 
 use self::entry::{CHUNK_BYTES, seal, unseal};
 use self::escape::{escape, unescape};
-use self::write::Writer;
-use super::files::{CleanClose, StoreDir, io_error, require_space, sync_dir};
+use self::write::{MAX_BUFFER_BYTES, MIN_BUFFER_BYTES, Writer};
+use super::files::{CleanClose, StoreDir, io_error, sync_dir};
+use super::member::DiskEngine;
 use super::tagged::{lower_bound, tagged, upper_bound};
 use super::{MemberStore, SpaceNeed};
 use crate::disk::{self, SpaceWait};
 use crate::engines;
 use crate::progress::Progress;
 
-/// Default page cache size.
-pub(super) const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
+/// The size of the page cache. With the buffer of the smallest member, the caches have 64 MiB.
+pub(super) const DEFAULT_CACHE_BYTES: u64 = 48 << 20;
 const SEGMENT_BYTES: usize = 2 << 20;
 const BATCH_KEY: &[u8] = &[0];
 const MAX_VALUE_BYTES: usize = CHUNK_BYTES * u16::MAX as usize;
 /// Records between two flushes of a copy. Their values fill at most half a segment.
 const COPIED_PER_FLUSH: u64 = 256;
-/// A copy stops at this free disk space, which the log needs.
-const MIN_FREE_DURING_COPY: u64 = 64 << 20;
 
 /// The changes that are not in the tree yet, by tagged key. `None` is a deletion.
 type Buffer = BTreeMap<Vec<u8>, Option<Arc<[u8]>>>;
@@ -70,6 +69,9 @@ pub(crate) struct SledStore {
     writer: Mutex<Writer>,
     /// This lock also protects the heads and packs of the tree. It follows the other locks.
     buffer: RwLock<Buffer>,
+    /// The memory of the buffer and its limit, for callers that must not wait for a write.
+    buffered_bytes: AtomicUsize,
+    max_buffered_bytes: AtomicUsize,
     /// Last measured size of `blobs/`.
     blob_bytes: AtomicU64,
     /// Whether the current generation has failed a read.
@@ -83,7 +85,7 @@ pub(crate) struct SledStore {
 struct Engine {
     db: sled::Db,
     file: File,
-    /// False only for a store of an earlier release that is not copied yet.
+    /// False only for a store of an earlier release before its migration.
     has_escaped_keys: bool,
     /// Each generation passes it on to the next one.
     space: SpaceWait,
@@ -117,18 +119,14 @@ impl SledStore {
             engine: RwLock::new(engine),
             writer: Mutex::new(Writer::new(newest_batch)),
             buffer: RwLock::default(),
+            buffered_bytes: AtomicUsize::new(0),
+            max_buffered_bytes: AtomicUsize::new(MIN_BUFFER_BYTES),
             blob_bytes: AtomicU64::new(0),
             has_failed_read: AtomicBool::new(false),
             failed_percent: AtomicU64::new(u64::MAX),
         };
         store.measure_blobs();
         Ok(store)
-    }
-
-    fn note_failed_read(&self, error: &StoreError) {
-        if error.is_fault_of_disk() {
-            self.has_failed_read.store(true, Ordering::Relaxed);
-        }
     }
 
     /// Makes the complete next generation the current one. Readers wait until the result is dropped.
@@ -196,30 +194,6 @@ impl Engine {
             return Ok(None);
         };
         engine.has_escaped_keys = closed.has_escaped_keys;
-        if engine.has_escaped_keys {
-            return Ok(Some(engine));
-        }
-        match engine.escaped_copy(files, cache_bytes, closed) {
-            Ok(copy) => {
-                files.switch_to_next()?;
-                engine = copy;
-                // The deletion of the old generation can take long.
-                engine.mark_clean(
-                    files,
-                    CleanClose {
-                        has_escaped_keys: true,
-                        ..closed
-                    },
-                )?;
-            }
-            Err(error) => tracing::warn!(
-                %error,
-                "the sled store keeps its old format, in which a descending list of binary keys can abort this member: correct the \
-                 cause, and restart the member"
-            ),
-        }
-        files.remove_other_generations()?;
-        files.take_clean()?;
         Ok(Some(engine))
     }
 
@@ -246,26 +220,6 @@ impl Engine {
         } else {
             Cow::Borrowed(stored_key)
         }
-    }
-
-    /// Fills the next generation. A change of single keys would not suffice, because the boundary of a leaf can contain a deleted key.
-    fn escaped_copy(&self, files: &StoreDir, cache_bytes: u64, closed: CleanClose) -> Result<Engine, StoreError> {
-        // A copy that exceeds the memory or the patience of a supervisor must not prevent each start.
-        if closed.is_being_copied {
-            return Err(StoreError::Engine("the previous start exited during the copy".into()));
-        }
-        check_space_for_copy(&files.current())?;
-        // The snapshot for a rebuild can be corrupted, so a crash during the copy must not discard this store.
-        self.mark_clean(
-            files,
-            CleanClose {
-                is_being_copied: true,
-                ..closed
-            },
-        )?;
-        tracing::info!("copying the sled store of an earlier release into the current format");
-        let dir = &files.prepare_next()?;
-        self.copy_to(dir, cache_bytes, &|| check_space_for_copy(dir))
     }
 
     /// Creates a generation with the same entries. Ends at the first error of `check`.
@@ -325,10 +279,6 @@ impl Engine {
     }
 }
 
-fn check_space_for_copy(dir: &Path) -> Result<(), StoreError> {
-    require_space("copying", dir, MIN_FREE_DURING_COPY)
-}
-
 /// Syncs a directory and its files. Ignores files that sled removes concurrently.
 fn sync_files(dir: &Path) -> Result<(), StoreError> {
     let sync = || -> std::io::Result<()> {
@@ -383,7 +333,11 @@ impl KvStore for SledStore {
         check_values(&batch)?;
         let mut writer = self.writer.lock();
         writer.check_open()?;
-        writer.write(&self.engine.read(), &self.buffer, batch)
+        let engine = self.engine.read();
+        writer.write(&engine, &self.buffer, batch)?;
+        writer.shrink_to(self.max_buffered_bytes.load(Ordering::Relaxed), &engine, &self.buffer)?;
+        self.buffered_bytes.store(writer.buffered_bytes, Ordering::Relaxed);
+        Ok(())
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -413,7 +367,6 @@ impl KvStore for SledStore {
         let closed = CleanClose {
             batch: writer.newest_batch,
             has_escaped_keys: engine.has_escaped_keys,
-            is_being_copied: false,
             has_failed_read: self.has_failed_read.load(Ordering::Relaxed),
         };
         writer.set(&engine, BATCH_KEY, Some(seal(BATCH_KEY, closed.batch, &[])))?;
@@ -465,8 +418,30 @@ impl MemberStore for SledStore {
         engine.space.set_enabled(true);
     }
 
+    fn limit_index_cache(&self, bytes: u64) {
+        // The page cache of sled has the index too.
+        let bytes = (bytes as usize / 2).clamp(MIN_BUFFER_BYTES, MAX_BUFFER_BYTES);
+        self.max_buffered_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    fn index_cache_bytes(&self) -> u64 {
+        self.buffered_bytes.load(Ordering::Relaxed) as u64
+    }
+
     fn reclaim_space(&self, need: SpaceNeed) -> Result<(), StoreError> {
         self.shrink(need.live_bytes)
+    }
+}
+
+impl DiskEngine for SledStore {
+    fn files(&self) -> &StoreDir {
+        &self.files
+    }
+
+    fn note_failed_read(&self, error: &StoreError) {
+        if error.is_fault_of_disk() {
+            self.has_failed_read.store(true, Ordering::Relaxed);
+        }
     }
 }
 

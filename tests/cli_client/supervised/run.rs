@@ -295,7 +295,10 @@ fn a_restart_ends_all_processes_first_and_a_signal_cancels_it() {
 
 #[test]
 #[cfg(target_os = "linux")]
-#[expect(clippy::disallowed_methods, reason = "the pause is the measured interval, and is repeated until a deadline")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the pause is the measured interval, and is repeated until a deadline"
+)]
 fn an_idle_supervisor_polls_nothing() {
     let server = Server::start();
     put(&server, &[("app/base/a", "1"), ("app/prod/b", "1")]);

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 
-use super::key::{ROW_KEY_LEN, descending, escaped, row_key, split_row_key};
+use super::key::{descending, escaped, row_key, split_row_key};
 use super::kv::{break_if, version_of};
 use super::row::Row;
 use super::rows::corrupt_row;
-use crate::kv_store::{KvStore, Order, Table, WriteBatch};
+use crate::kv_store::{KvStore, Order, ROW_KEY_LEN, Table, WriteBatch};
 use crate::state::error::StateError;
 use crate::state::tables::try_scan;
 

@@ -8,6 +8,7 @@
 
 use std::ops::Bound;
 
+use crate::kv_store::ROW_KEY_LEN;
 use crate::state::log::command::KeySpan;
 
 const ZERO: u8 = 0x00;
@@ -15,8 +16,6 @@ const ESCAPED_ZERO: u8 = 0xff;
 const END: u8 = 0x01;
 /// Bytes of the revision at the end of an index key.
 pub(in crate::state) const REVISION_LEN: usize = 8;
-/// Bytes of a key of the revision table.
-pub(in crate::state) const ROW_KEY_LEN: usize = 12;
 
 /// Appends the escaped user key and its terminator.
 pub(in crate::state) fn push_escaped(out: &mut Vec<u8>, key: &[u8]) {

@@ -3,8 +3,7 @@
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use super::key::{ROW_KEY_LEN, row_key, split_row_key};
-use super::kv::{break_if, row_of};
+use super::key::{row_key, split_row_key};
 use super::row::{Row, Version, missing_row};
 use crate::kv_store::{KvStore, Order, Table};
 use crate::state::error::StateError;
@@ -14,14 +13,6 @@ const STEP_ROWS: usize = 1000;
 const STEP_BYTES: usize = 256 << 10;
 /// Cost model: reading a row costs one index key, plus one for each multiple of this size.
 const BYTES_PER_KEY: u64 = 256;
-/// A lookup in an engine on disk costs about as much as a scan of this many small rows.
-const ROWS_PER_LOOKUP: u64 = 8;
-/// Fewer lookups are faster than the start of a scan.
-const MIN_RUN: usize = 4;
-/// RocksDB looks up this many keys together.
-const ROWS_PER_CALL: usize = 32;
-/// The copy of a larger value costs more than its lookup.
-const SMALL_VALUE_BYTES: u64 = 2048;
 
 pub(in crate::state) fn corrupt_row_key() -> StateError {
     StateError::Corrupt("a key of the history cannot be decoded".into())
@@ -67,72 +58,24 @@ pub(in crate::state) fn walk(
     }
 }
 
-/// Returns the rows of different versions. An engine on disk reads them in its own order, and neighbors with one scan.
+/// Returns the rows of different versions. A store on disk reads them in its own order, and neighbors together.
 pub(in crate::state) fn rows_of(store: &dyn KvStore, versions: &[&Version]) -> Result<Vec<Arc<[u8]>>, StateError> {
-    let mut rows = vec![None; versions.len()];
-    let mut wanted = Vec::from_iter(versions.iter().zip(&mut rows).map(|(version, row)| Wanted { version, row }));
+    let mut wanted = Vec::from_iter(versions.iter().map(|version| row_key(version.revision, version.position)).zip(0..));
     if store.keeps_records() {
-        wanted.sort_unstable_by_key(|wanted| (wanted.version.revision, wanted.version.position));
-        let runs = wanted.chunk_by_mut(|a, b| are_neighbors(a.version, b.version));
-        runs.filter(|run| run.len() >= MIN_RUN).for_each(|run| scan_run(store, run));
-        look_up_small_rows(store, &mut wanted)?;
+        wanted.sort_unstable();
     }
-    for Wanted { version, row } in wanted.into_iter().filter(|wanted| wanted.row.is_none()) {
-        *row = Some(row_of(store, version)?.ok_or_else(|| missing_row(version))?);
+    let mut rows = vec![None; versions.len()];
+    for ((_, at), row) in wanted
+        .iter()
+        .zip(store.get_rows(&Vec::from_iter(wanted.iter().map(|(key, _)| &key[..])))?)
+    {
+        rows[*at] = row;
     }
-    Ok(rows.into_iter().flatten().collect())
-}
-
-struct Wanted<'a> {
-    version: &'a Version,
-    row: &'a mut Option<Arc<[u8]>>,
-}
-
-impl Wanted<'_> {
-    fn key(&self) -> [u8; ROW_KEY_LEN] {
-        row_key(self.version.revision, self.version.position)
-    }
-}
-
-fn are_neighbors(a: &Version, b: &Version) -> bool {
-    let min_distance = match b.revision - a.revision {
-        0 => u64::from(b.position - a.position),
-        revisions => revisions + u64::from(b.position),
-    };
-    min_distance <= ROWS_PER_LOOKUP && a.value_len.max(b.value_len) <= SMALL_VALUE_BYTES
-}
-
-/// Fills the first rows of a run. It stops if the rows in between are too many or too large.
-fn scan_run(store: &dyn KvStore, run: &mut [Wanted<'_>]) {
-    let [first, last] = [&run[0], &run[run.len() - 1]].map(Wanted::key);
-    let range = (Bound::Included(&first[..]), Bound::Included(&last[..]));
-    let mut rest = run.iter_mut().peekable();
-    let mut skipped = 0;
-    // An error can concern the row of another key. Otherwise, the lookup reports it.
-    let _ = store.scan(Table::Revision, range, Order::Asc, &mut |key, record| {
-        match rest.next_if(|wanted| wanted.key() == key) {
-            Some(wanted) => {
-                *wanted.row = Some(record.into());
-                skipped = 0;
-            }
-            None => skipped += 1 + record.len() as u64 / SMALL_VALUE_BYTES,
-        }
-        break_if(skipped > ROWS_PER_LOOKUP || rest.peek().is_none())
-    });
-}
-
-/// Fills the missing rows with small values. The engine holds the blocks of all rows of a call at once.
-fn look_up_small_rows(store: &dyn KvStore, wanted: &mut [Wanted<'_>]) -> Result<(), StateError> {
-    let is_due = |wanted: &&mut Wanted<'_>| wanted.row.is_none() && wanted.version.value_len <= SMALL_VALUE_BYTES;
-    let mut due = Vec::from_iter(wanted.iter_mut().filter(is_due));
-    for part in due.chunks_mut(ROWS_PER_CALL).filter(|part| part.len() > 1) {
-        let keys = Vec::from_iter(part.iter().map(|wanted| wanted.key()));
-        let found = store.get_rows(&Vec::from_iter(keys.iter().map(|key| &key[..])))?;
-        for (wanted, row) in part.iter_mut().zip(found) {
-            *wanted.row = row;
-        }
-    }
-    Ok(())
+    let required = rows
+        .into_iter()
+        .zip(versions)
+        .map(|(row, version)| row.ok_or_else(|| missing_row(version)));
+    required.collect()
 }
 
 /// Returns the leader's wall-clock time at an uncompacted revision, if the history has it.

@@ -24,6 +24,11 @@ fn index_cache_bytes(memory: u64) -> u64 {
     (memory / 16).clamp(8 << 20, 512 << 20)
 }
 
+/// Returns the memory for the key index of a store on disk, if the memory of this member is known.
+pub(super) fn for_index_cache() -> Option<u64> {
+    system::limit(Path::new("/")).map(|limit| index_cache_bytes(limit.memory))
+}
+
 fn has_keys_in_memory(config: &Config) -> bool {
     config.store.backend == StoreBackend::Memory && !config.node.witness
 }

@@ -51,7 +51,7 @@ impl CacheState {
                 });
             }
         }
-        Ok(Arc::new(store))
+        Ok(crate::store::open::with_history(store)?)
     }
 }
 

@@ -7,7 +7,6 @@
 //! 2. Automatic compactions pause while the next one could fill the disk. RocksDB then also stops delaying writes for them.
 //! 3. After deletions, a manual compaction is tried even if its input does not fit. Its output is small if enough keys were deleted.
 
-use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,12 +16,9 @@ use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, Options};
 use super::{MAX_MEMTABLES, RocksDbStore, check_writable, failed, flush_memtables, open_db, options};
 use crate::disk::{self, Space};
 use crate::store::SpaceNeed;
-use crate::store::files::io_error;
+use crate::store::files::{file_bytes, io_error, require_writable};
 
-const MIN_FILE_BYTES: u64 = 1 << 20;
-const MAX_FILE_BYTES: u64 = 16 << 20;
-/// The margin in files. Four new files and the first level below them take half of it.
-const FILES_PER_MARGIN: u64 = 16;
+/// With four new files, this level takes half of the margin.
 const FILES_IN_FIRST_LEVEL: u64 = 4;
 const FILES_PER_COMPACTION: u64 = 8;
 /// RocksDB's defaults for the files in level 0. The first one also slows writes down.
@@ -42,9 +38,8 @@ pub(super) struct Sizes {
 
 impl Sizes {
     pub(super) fn for_disk_of(dir: &Path) -> Sizes {
-        let margin = disk::space(dir).map_or(u64::MAX, |space| space.min_free(None));
         Sizes {
-            file_bytes: (margin / FILES_PER_MARGIN).clamp(MIN_FILE_BYTES, MAX_FILE_BYTES),
+            file_bytes: file_bytes(dir),
         }
     }
 
@@ -54,15 +49,6 @@ impl Sizes {
         options.set_max_bytes_for_level_base(FILES_IN_FIRST_LEVEL * self.file_bytes);
         options.set_max_compaction_bytes(FILES_PER_COMPACTION * self.file_bytes);
     }
-}
-
-/// Fails as a write on a full disk would, unless `bytes` can be written.
-pub(super) fn require_writable(what: &str, dir: &Path, bytes: u64) -> Result<(), StoreError> {
-    let writable = File::open(dir).and_then(|dir| disk::writable_bytes(&dir));
-    if writable.map_err(|error| io_error("measuring the free space of", dir, error))? < bytes {
-        return Err(io_error(what, dir, rustix::io::Errno::NOSPC.into()));
-    }
-    Ok(())
 }
 
 /// The state of the automatic compactions.
@@ -162,7 +148,7 @@ impl RocksDbStore {
         flush_memtables(&self.db.read())?;
         let dir = self.files.current();
         require_writable("reopening", &dir, BYTES_TO_REOPEN)?;
-        let mut options = options(self.sizes)?;
+        let mut options = options(self.sizes, &self.barrier)?;
         self.db.read().cancel_all_background_work(true);
         options.set_disable_auto_compactions(true);
         *compactions = Compactions::Paused;

@@ -95,18 +95,6 @@ fn index_is_loaded_after_a_start() {
 }
 
 #[test]
-fn compaction_gives_each_table_its_own_files() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = RocksDbStore::open(dir.path()).unwrap();
-    for _ in 0..2 {
-        put(&store, 1, 1);
-        write(&store, Table::Revision);
-    }
-    store.db.read().compact_range::<&[u8], &[u8]>(None, None);
-    assert_eq!(tags_of_files(&store), [[0; 2], [INDEX_TAG; 2], [Table::Revision as u8; 2]]);
-}
-
-#[test]
 fn index_of_long_keys_with_two_versions_needs_little_memory() {
     const KEYS: u64 = 10_000;
     const KEY_BYTES: u64 = 4000;
@@ -270,4 +258,56 @@ fn loss_of_a_synced_batch_is_detected_in_each_table() {
         std::fs::rename(older.path().join("copy"), &engine).unwrap();
         assert!(RocksDbStore::open(dir.path()).is_err(), "{table:?}");
     }
+}
+
+/// Returns a store with a history, whose last row is not synced.
+fn with_unsynced_row(dir: &Path) -> (Arc<dyn MemberStore>, Arc<RwLock<DB>>, Barrier) {
+    let engine = RocksDbStore::open(dir).unwrap();
+    let (db, barrier) = (engine.db.clone(), engine.barrier.clone());
+    let store = crate::store::open::with_history(engine).unwrap();
+    let mut batch = WriteBatch::default();
+    batch.put(Table::Revision, [1; 12], *b"row");
+    batch.put(Table::Meta, *b"applied", *b"1");
+    store.write(batch).unwrap();
+    assert!(barrier.unsynced_bytes() > 0);
+    (store, db, barrier)
+}
+
+#[test]
+fn each_flush_of_rocksdb_itself_syncs_the_rows_first() {
+    for cause in ["full memtable", "compaction", "end"] {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, db, barrier) = with_unsynced_row(dir.path());
+        while cause == "full memtable" && db.read().live_files().unwrap().is_empty() {
+            let mut batch = WriteBatch::default();
+            batch.put(Table::Idempotency, *b"k", vec![0; 1 << 20]);
+            store.write(batch).unwrap();
+        }
+        if cause == "compaction" {
+            db.read().compact_range::<&[u8], &[u8]>(None, None);
+        }
+        assert_eq!(barrier.unsynced_bytes() == 0, cause != "end", "{cause}");
+        drop((store, db));
+        assert_eq!(barrier.unsynced_bytes(), 0, "{cause}");
+        let store = crate::store::open(crate::store::StoreBackend::RocksDb, dir.path()).unwrap();
+        assert_eq!(store.get(Table::Revision, &[1; 12]).unwrap().as_deref(), Some(&b"row"[..]));
+    }
+}
+
+#[test]
+fn rule_5_failed_sync_of_the_rows_fails_the_flush_and_each_later_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, db, _) = with_unsynced_row(dir.path());
+    let (history, away) = (dir.path().join("rocksdb-history"), dir.path().join("away"));
+    std::fs::rename(&history, &away).unwrap();
+    db.read().compact_range::<&[u8], &[u8]>(None, None);
+    std::fs::rename(&away, &history).unwrap();
+    let mut batch = WriteBatch::default();
+    batch.put(Table::Meta, *b"applied", *b"2");
+    for result in [store.write(batch), store.sync(), store.maintain(), store.close()] {
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("syncing") && error.contains("rocksdb-history"), "{error}");
+    }
+    drop((store, db));
+    assert_eq!(RocksDbStore::open(dir.path()).unwrap().get(Table::Meta, b"applied").unwrap(), None);
 }

@@ -5,6 +5,8 @@ use std::ops::RangeBounds;
 use metcd_core::testing::random::Random;
 
 use super::*;
+use crate::store::files::create_old_store;
+use crate::store::{StoreBackend, migrate};
 
 fn write(store: &SledStore, keys: std::ops::Range<u64>, key_len: usize, value_len: usize) {
     for i in keys {
@@ -76,11 +78,12 @@ fn closed_store_reopens_and_consumes_the_clean_marker() {
 
 /// Closes a store as 0.5.0 does, with 400 keys that defeat its descending scan.
 fn close_unescaped(dir: &Path, is_corrupted: bool) -> Vec<Vec<u8>> {
+    create_old_store(dir, StoreBackend::Sled);
     let store = open(dir);
     let keys = Vec::from_iter((0..400_u64).map(|n| [&[(n / 40) as u8][..], &(u64::MAX - 39 + n % 40).to_be_bytes()].concat()));
     let db = &store.engine.read().db;
     for key in &keys {
-        let tree_key = tagged(Table::Revision, key);
+        let tree_key = tagged(Table::Index, key);
         let mut sealed = seal(&tree_key, 0, &[&9_u32.to_le_bytes(), key]);
         sealed[0] ^= u8::from(is_corrupted && *key == keys[300]);
         db.insert(tree_key, sealed).unwrap();
@@ -95,25 +98,28 @@ fn close_unescaped(dir: &Path, is_corrupted: bool) -> Vec<Vec<u8>> {
     keys
 }
 
+fn migrate_and_open(dir: &Path) -> SledStore {
+    migrate(StoreBackend::Sled, dir, &mut || Ok(())).unwrap();
+    open(dir)
+}
+
 #[test]
 fn store_with_unescaped_keys_is_copied_once() {
     let dir = tempfile::tempdir().unwrap();
     let keys = close_unescaped(dir.path(), false);
     for _ in 0..2 {
-        let store = open(dir.path());
+        let store = migrate_and_open(dir.path());
         let mut unseen = keys.clone();
         let check = &mut |key: &[u8], value: &[u8]| {
             assert!(key == value && key == unseen.pop().unwrap());
             ControlFlow::Continue(())
         };
         store
-            .scan(Table::Revision, (Bound::Unbounded, Bound::Unbounded), Order::Desc, check)
+            .scan(Table::Index, (Bound::Unbounded, Bound::Unbounded), Order::Desc, check)
             .unwrap();
         assert!(unseen.is_empty());
         assert!(store.files.current().ends_with("sled-2") && !dir.path().join("sled-1").exists());
         store.close().unwrap();
-        let marker = fs::read_to_string(dir.path().join("CLEAN")).unwrap();
-        assert!(!marker.contains("\nbatch "), "0.5.0 would read the escaped keys: {marker}");
     }
 }
 
@@ -122,31 +128,12 @@ fn store_that_cannot_be_copied_keeps_its_records_and_its_format() {
     let dir = tempfile::tempdir().unwrap();
     let keys = close_unescaped(dir.path(), true);
     for expected in [&keys[0][..], b"new"] {
-        let store = open(dir.path());
+        let store = migrate_and_open(dir.path());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "STORE and one generation");
-        assert_eq!(store.get(Table::Revision, &keys[0]).unwrap().as_deref(), Some(expected));
+        assert_eq!(store.get(Table::Index, &keys[0]).unwrap().as_deref(), Some(expected));
         let mut batch = WriteBatch::default();
-        batch.put(Table::Revision, keys[0].clone(), *b"new");
+        batch.put(Table::Index, keys[0].clone(), *b"new");
         store.write(batch).unwrap();
-        store.close().unwrap();
-    }
-}
-
-#[test]
-fn store_survives_a_crash_before_the_switch_to_its_copy() {
-    let dir = tempfile::tempdir().unwrap();
-    let keys = close_unescaped(dir.path(), false);
-    let files = StoreDir::open(dir.path(), "sled").unwrap();
-    let closed = files.take_clean().unwrap().unwrap();
-    let mut engine = Engine::open(&files.current(), DEFAULT_CACHE_BYTES).unwrap();
-    engine.has_escaped_keys = closed.has_escaped_keys;
-    engine.escaped_copy(&files, DEFAULT_CACHE_BYTES, closed).unwrap();
-    drop(engine);
-    // The copy can be the cause of the crash, so only the second start repeats it.
-    for is_copied in [false, true] {
-        let store = open(dir.path());
-        assert_eq!(records(&store), keys.len());
-        assert_eq!(store.engine.read().has_escaped_keys, is_copied);
         store.close().unwrap();
     }
 }
@@ -217,7 +204,7 @@ fn buffer_packs_and_chunks_agree_with_a_model() {
         let mut random = Random(seed);
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
-        store.writer.lock().max_buffered_bytes = max_buffered_bytes;
+        store.max_buffered_bytes.store(max_buffered_bytes, Ordering::Relaxed);
         let mut model = BTreeMap::new();
         for round in 0..200 {
             let mut batch = WriteBatch::default();
@@ -289,7 +276,7 @@ fn small_records_share_entries_unless_the_store_has_the_old_format() {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         store.engine.write().has_escaped_keys = !is_old;
-        store.writer.lock().max_buffered_bytes = 50_000;
+        store.max_buffered_bytes.store(50_000, Ordering::Relaxed);
         write(&store, 0..1_600, 12, 100);
         assert!(store.buffer.read().len() < 250);
         store.close().unwrap();
@@ -304,7 +291,7 @@ fn small_records_share_entries_unless_the_store_has_the_old_format() {
 fn file_stays_small_under_updates_and_compactions() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
-    store.writer.lock().max_buffered_bytes = 8 << 20;
+    store.max_buffered_bytes.store(8 << 20, Ordering::Relaxed);
     let index_key = |key: u64, revision: u64| [key.to_be_bytes(), (!revision).to_be_bytes()].concat();
     let mut random = Random(1);
     let mut current = BTreeMap::new();
@@ -333,7 +320,7 @@ fn file_stays_small_under_updates_and_compactions() {
 fn failed_copy_is_repeated_only_with_a_better_chance() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
-    store.writer.lock().max_buffered_bytes = 0;
+    store.max_buffered_bytes.store(0, Ordering::Relaxed);
     write(&store, 0..1, 12, 100);
     // A copy measures the free space before its start, at its first record, and after a failure.
     let is_copied = |free_mib: &[u64]| {
@@ -358,4 +345,21 @@ fn new_generation_of_a_serving_store_reserves_disk_space() {
     store.begin_service();
     store.clear().unwrap();
     assert!(store.bytes() >= 8 << 20, "{} bytes", store.bytes());
+}
+
+#[test]
+fn records_that_fit_into_the_buffer_of_a_member_cause_no_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.limit_index_cache(1 << 20);
+    store.engine.read().db.flush().unwrap();
+    write(&store, 0..1000, 8, 100);
+    assert!((200_000..300_000).contains(&store.index_cache_bytes()));
+    let mut batch = WriteBatch::default();
+    (0..900_u64).for_each(|key| batch.delete(Table::Revision, key.to_be_bytes()));
+    store.write(batch).unwrap();
+    assert_eq!(store.engine.read().db.flush().unwrap(), 0);
+    store.limit_index_cache(0);
+    store.write(WriteBatch::default()).unwrap();
+    assert!(store.index_cache_bytes() <= MIN_BUFFER_BYTES as u64 && records(&store) == 100);
 }

@@ -1,6 +1,7 @@
 //! Moves changes through the buffer into the tree.
 //!
-//! In the buffer, the records that each batch rewrites replace each other, and adjacent records meet, so that they share a pack.
+//! In the buffer, the records that each batch rewrites replace each other, and adjacent records meet, so that they share a pack. Many
+//! versions are deleted before they reach the tree.
 //!
 //! *Invariants*
 //! - A change leaves the buffer under the same lock under which its head or pack is written. Until then, it hides the record in the tree.
@@ -17,8 +18,10 @@ use super::{Buffer, Engine, SEGMENT_BYTES, failed};
 use crate::disk::Reservation;
 use crate::store::tagged::Change;
 
-/// The records of a unit test must reach the tree.
-const MAX_BUFFERED_BYTES: usize = if cfg!(test) { 8 << 10 } else { 8 << 20 };
+/// The limit of the buffer until a member sets its own. The records of a unit test must reach the tree.
+pub(super) const MIN_BUFFER_BYTES: usize = if cfg!(test) { 8 << 10 } else { 8 << 20 };
+/// A close moves the whole buffer into the tree, which can take five seconds at this size.
+pub(super) const MAX_BUFFER_BYTES: usize = 64 << 20;
 /// The memory of a buffered change in addition to its bytes.
 const CHANGE_OVERHEAD_BYTES: usize = 96;
 /// sled splits a leaf with more entries.
@@ -38,9 +41,9 @@ pub(crate) struct Writer {
     pub(super) newest_batch: u64,
     /// See [`MAX_UNFLUSHED_BYTES`].
     pub(super) unflushed_bytes: usize,
-    pub(super) max_buffered_bytes: usize,
-    buffered_bytes: usize,
+    pub(super) buffered_bytes: usize,
     deletions: u64,
+    tree_changes: u64,
     /// The last key that has left the full buffer. Keys leave it in turn, so each range collects changes for a whole round.
     cursor: Vec<u8>,
     /// The `CLEAN` marker exists, so further writes are not allowed.
@@ -65,9 +68,9 @@ impl Writer {
         Writer {
             newest_batch,
             unflushed_bytes: 0,
-            max_buffered_bytes: MAX_BUFFERED_BYTES,
             buffered_bytes: 0,
             deletions: 0,
+            tree_changes: 0,
             cursor: Vec::new(),
             closed: false,
             has_failed: false,
@@ -107,7 +110,7 @@ impl Writer {
         for step in urgent.chunks(STEP) {
             self.store(engine, buffer, step).inspect_err(|_| self.has_failed = true)?;
         }
-        self.shrink_to(self.max_buffered_bytes, engine, buffer)
+        Ok(())
     }
 
     pub(super) fn shrink_to(&mut self, bytes: usize, engine: &Engine, buffer: &RwLock<Buffer>) -> Result<(), StoreError> {
@@ -132,7 +135,7 @@ impl Writer {
         if self.unflushed_bytes >= MAX_UNFLUSHED_BYTES {
             self.flush(engine)?;
         }
-        let mut stale = Vec::new();
+        let (mut stale, former_changes) = (Vec::new(), self.tree_changes);
         let mut buffered = buffer.write();
         for mut rest in changes.chunk_by(|a, b| a.key[0] == b.key[0]) {
             while !rest.is_empty() {
@@ -149,6 +152,10 @@ impl Writer {
             for n in numbers {
                 self.set(engine, &chunk_key(key, n), None)?;
             }
+        }
+        // A record that has never left the buffer leaves no garbage in the tree.
+        if self.tree_changes == former_changes {
+            return Ok(());
         }
         self.drive_cleaner(engine, changes.iter().filter(|change| change.value.is_none()).count())
     }
@@ -246,6 +253,7 @@ impl Writer {
             self.flush(engine)?;
         }
         self.unflushed_bytes += MIN_CHANGE_BYTES.max(tree_key.len() + sealed.as_ref().map_or(0, Vec::len));
+        self.tree_changes += 1;
         let stored_key = engine.stored_key(tree_key);
         let former = match sealed {
             Some(sealed) => engine.db.insert(stored_key, sealed),

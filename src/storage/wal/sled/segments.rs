@@ -37,7 +37,7 @@ use super::super::checked::lost;
 use super::super::error::io_error;
 use super::super::files::{make_dir, sync_dir};
 use super::super::record::Fields;
-use crate::disk::SpaceWait;
+use crate::disk::{SpaceWait, segment_number};
 
 pub(super) const SPARE_EXTENSION: &str = "spare";
 const BLOCK_BYTES: u64 = 4096;
@@ -121,7 +121,7 @@ impl Segments {
                 fs::remove_file(entry.path()).map_err(io_error("remove", &entry.path()))?;
             }
             // Ignore unrelated files.
-            if let Some(number) = entry.file_name().to_str().and_then(number).filter(|_| is_file) {
+            if let Some(number) = entry.file_name().to_str().and_then(segment_number).filter(|_| is_file) {
                 newest.insert(number, 0);
             }
         }
@@ -346,11 +346,6 @@ impl State {
             *newest = index.max(*newest);
         }
     }
-}
-
-fn number(name: &str) -> Option<u64> {
-    let is_one = name.len() == 16 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    is_one.then(|| u64::from_str_radix(name, 16).ok())?
 }
 
 #[cfg(test)]

@@ -329,6 +329,16 @@ impl Node {
         }
     }
 
+    /// Selects the store for subsequent starts, also with etcd's command line. Returns the former one.
+    pub fn replace_store(&mut self, store: &str) -> String {
+        if let Some((_, value)) = self.envs.iter_mut().rfind(|(name, _)| *name == "METCD__STORE__BACKEND") {
+            return std::mem::replace(value, store.into()).into_string().unwrap();
+        }
+        let former = self.values_of("--store").remove(0);
+        self.set_arg("--store", store);
+        former
+    }
+
     /// Replaces all values of a flag.
     pub fn set_arg(&mut self, flag: &str, value: &str) {
         self.drop_args(flag);

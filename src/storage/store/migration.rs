@@ -1,0 +1,88 @@
+//! Copies a store of 0.9.0 or an earlier release, whose engine also has the history, into the current format.
+//!
+//! *Invariants*
+//! - The copy is a complete store in `store/migration`, and the old one is closed meanwhile. The rename of `STORE` is the commit point.
+//! - A copy that fails prevents no start. The member then uses the old store, which the earlier release can still open.
+
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use metcd_core::kv_store::{Order, StoreError, TABLES, WriteBatch};
+
+use super::files::{self, io_error, remove_tree};
+use super::history::EVERYTHING;
+use super::{StoreBackend, open, open_unchecked};
+use crate::disk;
+use crate::progress::Progress;
+use crate::snapshot::Check;
+
+/// The size of one batch of the copy.
+const STEP_BYTES: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
+
+/// Migrates the store in `dir`, which must not be open, unless it has the current format. It calls `check` between its steps.
+pub fn migrate(backend: StoreBackend, dir: &Path, check: Check<'_>) -> Result<(), StoreError> {
+    let next = dir.join("migration");
+    let was_interrupted = next.join(files::FILE_NAME).exists();
+    remove_tree(&next)?;
+    let Some(marker) = files::read(dir, backend.name())?.filter(|marker| marker.needs_migration) else {
+        return Ok(());
+    };
+    let copied = if was_interrupted {
+        // A copy that exceeds the memory or the patience of a supervisor must not prevent each start.
+        Err(StoreError::Engine("the previous start exited during the copy".into()))
+    } else {
+        files::create(&next, backend.name(), marker.generation + 1).and_then(|_| copy(backend, dir, &next, check))
+    };
+    match copied {
+        Ok(()) => files::adopt(&next, dir)?,
+        Err(error) => tracing::warn!(
+            %error,
+            "the store keeps its old format, which is slower: correct the cause, and restart the member. A copy of the store must fit \
+             on the disk"
+        ),
+    }
+    remove_tree(&next)
+}
+
+fn copy(backend: StoreBackend, dir: &Path, next: &Path, check: Check<'_>) -> Result<(), StoreError> {
+    let old = open_unchecked(backend, dir)?;
+    // The start must first prove that this store is complete.
+    if let Some(loss) = old.suspected_loss() {
+        return Err(loss);
+    }
+    // The snapshot for a rebuild can be corrupted, so a crash during the copy must not discard the store.
+    old.close()?;
+    tracing::info!("copying the store of an earlier release into the current format");
+    let new = open(backend, next)?;
+    let mut progress = Progress::new("copying the store", 0);
+    let mut write = |batch| {
+        progress.reach(0);
+        let space = check()
+            .and_then(|()| disk::space(dir))
+            .map_err(|error| io_error("copying", dir, error))?;
+        if space.free < space.min_free(None) {
+            return Err(io_error("copying", dir, rustix::io::Errno::NOSPC.into()));
+        }
+        new.write(batch)
+    };
+    for table in TABLES {
+        let (mut batch, mut bytes, mut written) = (WriteBatch::default(), 0, Ok(()));
+        old.scan(table, EVERYTHING, Order::Asc, &mut |key, value| {
+            batch.put(table, key, value);
+            bytes += key.len() + value.len();
+            if bytes >= STEP_BYTES {
+                (bytes, written) = (0, write(std::mem::take(&mut batch)));
+            }
+            if written.is_ok() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })?;
+        written.and_then(|()| write(batch))?;
+    }
+    new.close()
+}
+
+#[cfg(test)]
+mod tests;

@@ -117,7 +117,12 @@ mod rocksdb {
     async fn fail_one_flush(cluster: &mut Cluster, work: impl AsyncFn(&Cluster)) {
         let trace = cluster.dir().join("trace");
         let node = cluster.node(1);
-        let _strace = node.trace_thread("rocksdb:high", "fdatasync", "error=ENOSPC:when=1", &trace).await;
+        // A flush also syncs the history, whose failure is fatal.
+        let names = (1..5).flat_map(|generation| (1..200).map(move |number| format!("store/rocksdb-{generation}/{number:06}.sst")));
+        let tables = Vec::from_iter(names.map(|name| node.data_dir.join(name)));
+        let _strace = node
+            .trace_thread_on("rocksdb:high", "fdatasync", "error=ENOSPC:when=1", &tables, &trace)
+            .await;
         soon("the failed flush", async || {
             work(cluster).await;
             std::fs::read_to_string(&trace).unwrap().contains("INJECTED")

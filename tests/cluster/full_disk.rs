@@ -59,10 +59,7 @@ async fn lives_through_a_full_disk(file_system: &str, wal: &'static str, store: 
     .await;
     assert_eq!(disk_full(&cluster).await, "0");
 
-    // sled's files keep their size.
-    if store != "sled" {
-        deletes_make_room(&cluster, &disk).await;
-    }
+    deletes_make_room(&cluster, &disk).await;
 
     cluster.node(1).kill();
     disk.fill(0);
@@ -129,6 +126,26 @@ async fn sled_survives_a_full_btrfs() {
 
 async fn put_large(cluster: &Cluster, key: &str, value: &str) -> u16 {
     cluster.put(1, &format!("{key}?timeout=60s"), value).await.unwrap().as_u16()
+}
+
+/// A deletion appends a row to the history.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletes_work_on_a_completely_full_disk_with_a_store_on_disk() {
+    for store in stores_on_disk() {
+        let mut cluster = Cluster::prepare(Setup::of(1).engines("sled", store)).await;
+        let Some(disk) = SmallDisk::mount(&mut cluster, 320) else { return };
+        cluster.start_member(1).await;
+        crate::stores::fill(&cluster, 0..200, "v").await;
+        cluster.stop(1).await;
+        cluster.start_member(1).await;
+        disk.fill(0);
+        for n in 0..200 {
+            let (status, response) = cluster.call(Method::DELETE, 1, &format!("/k/{n:04}"), None).await;
+            assert_eq!(status, 204, "{response}");
+        }
+        assert!(!cluster.node(1).log_text().contains("a write waits for space"), "{store}");
+        cluster.node(1).kill();
+    }
 }
 
 /// A block that two files share cannot be overwritten on a full disk.

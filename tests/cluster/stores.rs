@@ -462,3 +462,14 @@ async fn graceful_restart_rebuilds_a_corrupted_sled_store_only_from_an_intact_sn
     assert_eq!(cluster.get(1, "k/0100").await, (200, noise(1900)));
     assert_eq!(cluster.all(1, "k/").await.len(), 206);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sled_store_that_lacks_a_file_of_its_history_is_rebuilt() {
+    let mut cluster = with_keys(1, "sled").await;
+    let expected = content(&cluster).await;
+    cluster.stop(1).await;
+    std::fs::remove_dir_all(cluster.node(1).data_dir.join("store/sled-history")).unwrap();
+    cluster.start_member(1).await;
+    assert_eq!(content(&cluster).await, expected);
+    assert_eq!(cluster.get(1, "k/0100").await, (200, noise(1900)));
+}

@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use metcd_harness::{Cluster, Done, SOON, ServerProcess, Setup, assert_contains, eventually, metcd_path, nowhere, program, succeeds};
+use metcd_harness::{
+    Cluster, Done, SOON, ServerProcess, Setup, SmallDisk, assert_contains, eventually, metcd_path, nowhere, program, succeeds,
+};
 use serde_json::{Value, json};
 
 /// The releases, oldest first.
@@ -240,6 +242,28 @@ fn set_future_format(marker: &Path, known: &str, later: &str) {
         false => format!("\ncrc32c {crc:08x}\n"),
     };
     std::fs::write(marker, format!("{body}{checksum}")).unwrap();
+}
+
+#[tokio::test]
+#[ignore = "extended: needs root"]
+async fn store_is_served_in_its_old_format_until_its_copy_fits() {
+    let release = RELEASES.last().unwrap();
+    let engines = [("raft-engine", "sled"), ("rocksdb", "rocksdb")];
+    for (wal, store) in engines.into_iter().take(1 + usize::from(cfg!(feature = "rocksdb"))) {
+        let mut cluster = Cluster::prepare(Setup::of(1).engines(wal, store).set("cluster.name=released")).await;
+        let Some(disk) = SmallDisk::mount(&mut cluster, 800) else { return };
+        let data_dir = cluster.node(1).data_dir.clone();
+        extract(release, &format!("{wal}-{store}-stopped"), &data_dir);
+        disk.fill(90 << 20);
+        for is_migrated in [false, true] {
+            cluster.start_member(1).await;
+            assert_eq!(without_lease_ids(content(&cluster).await), without_lease_ids(exported(release)));
+            assert_eq!(data_dir.join(format!("store/{store}-history")).exists(), is_migrated, "{store}");
+            assert_eq!(cluster.node(1).log_text().matches("the store keeps its old format").count(), 1);
+            cluster.stop(1).await;
+            disk.make_room();
+        }
+    }
 }
 
 #[tokio::test]

@@ -304,12 +304,16 @@ fn rule_5_failed_sync_of_the_history_is_fatal() {
     for store in ["sled", "rocksdb"].into_iter().take(1 + usize::from(cfg!(feature = "rocksdb"))) {
         let serve = ["--store", store];
         let place = after_the_first_start(&serve);
-        let segment = format!("store/{store}-history/0000000000000001");
-        let fault = Fault::of_fdatasync(&[&segment], 1);
+        let history = format!("store/{store}-history");
+        let fault = Fault {
+            calls: "fdatasync",
+            files: Vec::from_iter((1..9).map(|number| format!("{history}/{number:016x}"))),
+            from: 1,
+        };
         let mut traced = place.start(&serve, &fault.options(&place.data()));
         let value = metcd_harness::noise(200_000);
         let acknowledged = put_until(&traced, &value, || has_failed(&place));
-        assert_exit_message(&mut traced, &place, &segment);
+        assert_exit_message(&mut traced, &place, &history);
         drop(traced);
         failed_once(&place);
         assert!(!place.data().join("store/CLEAN").exists());

@@ -160,7 +160,15 @@ fn open_store(
     if let Purpose::Serve { .. } = purpose {
         store::migrate(config.store.backend, &data_dir.store_dir(), check)?;
     }
-    let store = store::open_unchecked(config.store.backend, &data_dir.store_dir())?;
+    let open = || store::open_unchecked(config.store.backend, &data_dir.store_dir());
+    let store = match open() {
+        // The opening itself has failed a read.
+        Err(_) if store::has_failed_read(&data_dir.store_dir()) => {
+            suspect::discard_corrupted_store(data_dir, wal, check)?;
+            open()?
+        }
+        opened => opened?,
+    };
     if let Purpose::Serve {
         index_cache_bytes: Some(bytes),
     } = purpose

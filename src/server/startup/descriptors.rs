@@ -126,7 +126,7 @@ fn engine_files(config: &Config) -> u64 {
     let store = match config.store.backend {
         StoreBackend::Memory => 0,
         StoreBackend::Sled => 8 + MAX_HISTORY_FILES,
-        StoreBackend::RocksDb => 192 + MAX_HISTORY_FILES,
+        StoreBackend::RocksDb => 176 + MAX_HISTORY_FILES,
     };
     wal + store
 }

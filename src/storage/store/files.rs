@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use crate::disk;
 use crate::store::StoreBackend;
 
-pub(super) const FILE_NAME: &str = "STORE";
+const FILE_NAME: &str = "STORE";
 const CLEAN_NAME: &str = "CLEAN";
 const HISTORY: &str = "history";
 /// Releases up to 0.5.0 name this field of `CLEAN` `batch`. They cannot read escaped keys, and rebuild a store without their field.

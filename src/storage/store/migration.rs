@@ -1,7 +1,8 @@
 //! Copies a store of 0.9.0 or an earlier release, whose engine also has the history, into the current format.
 //!
 //! *Invariants*
-//! - The copy is a complete store in `store/migration`, and the old one is closed meanwhile. The rename of `STORE` is the commit point.
+//! - The copy is a complete store in a subdirectory, and the old one is closed meanwhile. The rename of `STORE` is the commit point.
+//!   Only a crash between the renames of `CLEAN` and `STORE` makes sled rebuild the store.
 //! - A copy that fails prevents no start. The member then uses the old store, which the earlier release can still open.
 
 use std::ops::ControlFlow;
@@ -19,22 +20,23 @@ use crate::snapshot::Check;
 /// The size of one batch of the copy.
 const STEP_BYTES: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
-/// Migrates the store in `dir`, which must not be open, unless it has the current format. It calls `check` between its steps.
+/// Migrates the store in `dir`, which must not be open, unless it has the current format. An error of `check` ends the start.
 pub fn migrate(backend: StoreBackend, dir: &Path, check: Check<'_>) -> Result<(), StoreError> {
-    let next = dir.join("migration");
-    let was_interrupted = next.join(files::FILE_NAME).exists();
-    remove_tree(&next)?;
-    let Some(marker) = files::read(dir, backend.name())?.filter(|marker| marker.needs_migration) else {
+    // Each release that opens the store removes a directory with such a name.
+    let next = dir.join(format!("{}-migration", backend.name()));
+    if !files::read(dir, backend.name())?.is_some_and(|marker| marker.needs_migration) {
         return Ok(());
-    };
-    let copied = if was_interrupted {
+    }
+    let mut is_stopped = false;
+    let copied = if next.exists() {
         // A copy that exceeds the memory or the patience of a supervisor must not prevent each start.
         Err(StoreError::Engine("the previous start exited during the copy".into()))
     } else {
-        files::create(&next, backend.name(), marker.generation + 1).and_then(|_| copy(backend, dir, &next, check))
+        copy(backend, dir, &next, &mut || check().inspect_err(|_| is_stopped = true))
     };
     match copied {
         Ok(()) => files::adopt(&next, dir)?,
+        Err(error) if is_stopped => return remove_tree(&next).and(Err(error)),
         Err(error) => tracing::warn!(
             %error,
             "the store keeps its old format, which is slower: correct the cause, and restart the member. A copy of the store must fit \
@@ -52,7 +54,13 @@ fn copy(backend: StoreBackend, dir: &Path, next: &Path, check: Check<'_>) -> Res
     }
     // The snapshot for a rebuild can be corrupted, so a crash during the copy must not discard the store.
     old.close()?;
+    if old.is_compact() {
+        disk::ensure_space(dir, 2 * old.bytes()).map_err(|error| io_error("copying", dir, error))?;
+    }
     tracing::info!("copying the store of an earlier release into the current format");
+    // The opening of a crashed sled store has begun another generation.
+    let generation = files::read(dir, backend.name())?.map_or(0, |marker| marker.generation);
+    files::create(next, backend.name(), generation + 1)?;
     let new = open(backend, next)?;
     let mut progress = Progress::new("copying the store", 0);
     let mut write = |batch| {

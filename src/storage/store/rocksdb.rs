@@ -274,7 +274,7 @@ fn options(sizes: Sizes, barrier: &Barrier) -> Result<Options, StoreError> {
     options.set_max_background_jobs(2);
     // One large flush at the end of a table file would delay appends to the log.
     options.set_bytes_per_sync(2 << 20);
-    options.set_max_open_files(176);
+    options.set_max_open_files(160);
     options.set_max_manifest_file_size(crate::engines::rocksdb::MAX_MANIFEST_BYTES);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);

@@ -74,7 +74,7 @@ pub(crate) struct SledStore {
     max_buffered_bytes: AtomicUsize,
     /// Last measured size of `blobs/`.
     blob_bytes: AtomicU64,
-    /// Whether the current generation has failed a read.
+    /// Whether the store has failed a read since it was cleared.
     has_failed_read: AtomicBool,
     /// The size of the keys, in percent of the free space, with which the last copy of [`shrink`] has failed.
     failed_percent: AtomicU64,
@@ -139,7 +139,6 @@ impl SledStore {
         };
         let mut engine = next.space.retry(switch, crate::store::is_disk_full)?;
         *engine = next;
-        self.has_failed_read.store(false, Ordering::Relaxed);
         self.failed_percent.store(u64::MAX, Ordering::Relaxed);
         Ok(engine)
     }
@@ -386,6 +385,7 @@ impl KvStore for SledStore {
         };
         let engine = self.switch_to(space.retry(open_next, crate::store::is_disk_full)?)?;
         self.buffer.write().clear();
+        self.has_failed_read.store(false, Ordering::Relaxed);
         drop(engine);
         *writer = Writer::new(0);
         self.files.remove_other_generations()?;

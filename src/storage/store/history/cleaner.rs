@@ -3,7 +3,6 @@
 //! A move is an ordinary write in small steps, so it blocks no reader. It needs free space only for the remaining rows of one segment.
 
 use std::collections::HashSet;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -29,6 +28,8 @@ const MIN_FREE_BYTES: u64 = 4 << 20;
 const AMPLE_BYTES: u64 = 256 << 20;
 /// The rows that one step looks at.
 const STEP_ROWS: usize = 1024;
+/// The look at a row costs as much as a move of this many bytes.
+const BYTES_PER_LOOK: u64 = 8;
 
 /// Whether at most `percent` of a segment are live. This bounds the moved bytes by a multiple of the deleted ones.
 fn is_below(segment: &Segment, percent: u64) -> bool {
@@ -41,6 +42,7 @@ impl History {
         self.segments.check_syncs()?;
         let is_due = |segment: &Segment| is_below(segment, 50) && segment.age.fetch_add(1, Relaxed) >= PATIENCE_ROUNDS;
         unless_disk_is_full(self.clean(is_due, BYTES_PER_ROUND))?;
+        self.segments.reserve();
         if self.segments.unsynced_bytes() >= MAX_UNSYNCED_BYTES {
             self.segments.sync()?;
         }
@@ -76,24 +78,33 @@ impl History {
                 self.remove_empty()?;
                 require(live_bytes + MIN_FREE_BYTES)?;
             }
-            self.move_rows(&segment)?;
-            budget = budget.saturating_sub(live_bytes);
+            budget = budget.saturating_sub(self.move_rows(&segment)?);
         }
         self.remove_empty()
     }
 
-    /// Copies the rows with their checksums, so a corrupted row stays an error for its readers only.
-    fn move_rows(&self, segment: &Arc<Segment>) -> Result<(), StoreError> {
-        let mut rest = segment.keys.lock().clone();
-        while !rest.is_empty() {
-            let mut rows = self.leaves.read().take(&mut rest, Order::Asc, STEP_ROWS);
+    /// Copies the rows with their checksums, so a corrupted row stays an error for its readers only. Returns the cost in bytes.
+    fn move_rows(&self, segment: &Arc<Segment>) -> Result<u64, StoreError> {
+        let (mut keys, mut cost) = (segment.keys.lock().clone(), segment.live_bytes.load(Relaxed));
+        let mut buffer = Vec::new();
+        while !keys.is_empty() && !self.is_closed.load(Relaxed) {
+            let mut rows = self.leaves.read().take(&mut keys, Order::Asc, STEP_ROWS);
+            cost += BYTES_PER_LOOK * rows.len() as u64;
             rows.retain(|row| row.segment == segment.number);
             if rows.is_empty() {
                 continue;
             }
-            let mut copies = Appended::new(self, Tail::Moved);
-            let copy = &mut |row: &Row, bytes: &[u8]| copies.push(row.key, [bytes, &[]]).map(ControlFlow::Continue);
-            let _ = self.read(&rows, std::slice::from_ref(segment), &mut { STEP_BYTES }, copy)?;
+            let (mut copies, mut rest) = (Appended::new(self, Tail::Moved), &rows[..]);
+            while !rest.is_empty() {
+                match self.read_first(segment, &mut rest, STEP_BYTES, &mut buffer) {
+                    Ok(mut read) => read.try_for_each(|(row, bytes)| copies.push(row.key, [bytes, &[]]))?,
+                    Err(error) => {
+                        tracing::warn!(%error, "a file of the store keeps the space of its deleted values: check the disk");
+                        segment.age.store(0, Relaxed);
+                        return Ok(cost);
+                    }
+                }
+            }
             copies.flush()?;
             let _writer = self.writer.lock();
             if self.is_closed.load(Relaxed) {
@@ -107,7 +118,7 @@ impl History {
                 &Vec::from_iter(moves.map(|(_, copy)| (copy.key, Some(*copy)))),
             )?;
         }
-        Ok(())
+        Ok(cost)
     }
 
     fn remove_empty(&self) -> Result<(), StoreError> {

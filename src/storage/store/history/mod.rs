@@ -53,9 +53,6 @@ pub(super) struct History {
     space: SpaceWait,
 }
 
-/// Called with a row and its bytes.
-type RowVisitor<'a> = &'a mut dyn FnMut(&Row, &[u8]) -> Result<ControlFlow<()>, StoreError>;
-
 impl History {
     /// Reads the leaves, and deletes the files that they do not refer to.
     pub(super) fn open(engine: Box<dyn DiskEngine>) -> Result<History, StoreError> {
@@ -70,9 +67,10 @@ impl History {
             space: SpaceWait::default(),
         };
         match history.load() {
-            Err(error @ StoreError::Corrupt(_)) if !history.survives_crashes() => {
-                tracing::warn!(%error, "the store is corrupted, rebuilding it from the newest snapshot and the log");
-                history.clear()?;
+            // The start decides whether the snapshot and the log can replace this store.
+            Err(error) if !history.survives_crashes() => {
+                history.engine.note_failed_read(&error);
+                return history.close().and(Err(error));
             }
             Err(error) => return Err(history.suspected_loss().unwrap_or(error)),
             // After a loss, the leaves do not prove that a file is obsolete.
@@ -112,54 +110,56 @@ impl History {
         by_segment(rows).map(|rows| self.segments.get(rows[0].segment)).collect()
     }
 
-    /// Visits the selected rows with their verified values.
-    fn read_values(
+    /// Visits the selected rows with their verified values. Neighbors share a read of up to `max_bytes`, which then grows, because a scan
+    /// can end early.
+    fn read(
         &self,
         select: impl FnOnce(&Leaves) -> Vec<Row>,
         max_bytes: &mut u64,
-        visit: RowVisitor<'_>,
+        visit: &mut dyn FnMut(Key, &[u8]) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, StoreError> {
         let leaves = self.leaves.read();
         let rows = select(&leaves);
         let segments = self.segments_of(&rows)?;
         drop(leaves);
-        self.read(&rows, &segments, max_bytes, &mut |row, bytes| match bytes.split_first_chunk() {
-            Some((stored, value)) if *stored == checksum(row.key, value) => visit(row, value),
-            _ => Err(StoreError::Corrupt(format!(
-                "{}/{:016x} fails its checksum at byte {}",
-                self.segments.dir.display(),
-                row.segment,
-                row.start
-            ))),
-        })
-    }
-
-    /// Visits rows with their bytes. Neighbors share a read of up to `max_bytes`, which then grows, because a scan can end early.
-    fn read(
-        &self,
-        rows: &[Row],
-        segments: &[Arc<Segment>],
-        max_bytes: &mut u64,
-        visit: RowVisitor<'_>,
-    ) -> Result<ControlFlow<()>, StoreError> {
         let mut buffer = Vec::new();
-        let mut read = || {
-            for (mut rest, segment) in by_segment(rows).zip(segments) {
-                while !rest.is_empty() {
-                    let (span, count) = neighbors(rest, *max_bytes);
-                    *max_bytes = (*max_bytes * 4).min(STEP_BYTES);
-                    buffer.resize((span.end - span.start) as usize, 0);
-                    self.segments.read(segment, span.start, &mut buffer)?;
-                    for row in rest.split_off(..count).unwrap_or_default() {
-                        if visit(row, &buffer[(row.start - span.start) as usize..][..row.bytes as usize])?.is_break() {
-                            return Ok(ControlFlow::Break(()));
-                        }
+        for (mut rest, segment) in by_segment(&rows).zip(&segments) {
+            while !rest.is_empty() {
+                for (row, bytes) in self.read_first(segment, &mut rest, *max_bytes, &mut buffer)? {
+                    let verified = bytes
+                        .split_first_chunk()
+                        .filter(|(stored, value)| **stored == checksum(row.key, value));
+                    let Some((_, value)) = verified else {
+                        let error = StoreError::Corrupt(format!("{} fails its checksum at byte {}", segment.path.display(), row.start));
+                        self.engine.note_failed_read(&error);
+                        return Err(error);
+                    };
+                    if visit(row.key, value).is_break() {
+                        return Ok(ControlFlow::Break(()));
                     }
                 }
+                *max_bytes = (*max_bytes * 4).min(STEP_BYTES);
             }
-            Ok(ControlFlow::Continue(()))
-        };
-        read().inspect_err(|error| self.engine.note_failed_read(error))
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Removes the first row of `rest` and its neighbors, and returns them with their bytes.
+    fn read_first<'a, 'b>(
+        &self,
+        segment: &Arc<Segment>,
+        rest: &mut &'a [Row],
+        max_bytes: u64,
+        buffer: &'b mut Vec<u8>,
+    ) -> Result<impl Iterator<Item = (&'a Row, &'b [u8])> + use<'a, 'b>, StoreError> {
+        let (span, count) = neighbors(rest, max_bytes);
+        buffer.resize((span.end - span.start) as usize, 0);
+        let read = self.segments.read(segment, span.start, buffer);
+        read.inspect_err(|error| self.engine.note_failed_read(error))?;
+        let (rows, buffer) = (rest.split_off(..count).unwrap_or_default(), &buffer[..]);
+        Ok(rows
+            .iter()
+            .map(move |row| (row, &buffer[(row.start - span.start) as usize..][..row.bytes as usize])))
     }
 
     /// Writes a batch together with the leaves for changes with ascending keys. The caller has the lock of the writers.
@@ -308,12 +308,12 @@ impl KvStore for History {
     fn get_rows(&self, keys: &[&[u8]]) -> Result<Vec<Option<Arc<[u8]>>>, StoreError> {
         let mut values = Vec::with_capacity(keys.len());
         let select = |leaves: &Leaves| leaves.find(keys.iter().filter_map(|key| key_of(key))).collect();
-        let _ = self.read_values(select, &mut { STEP_BYTES }, &mut |row, value| {
-            while key_of(keys[values.len()]) != Some(row.key) {
+        let _ = self.read(select, &mut { STEP_BYTES }, &mut |key, value| {
+            while key_of(keys[values.len()]) != Some(key) {
                 values.push(None);
             }
             values.push(Some(value.into()));
-            Ok(ControlFlow::Continue(()))
+            ControlFlow::Continue(())
         })?;
         values.resize(keys.len(), None);
         Ok(values)
@@ -326,7 +326,7 @@ impl KvStore for History {
         let (mut rest, mut max_bytes) = (keys_within(range), MAX_GAP_BYTES);
         while !rest.is_empty() {
             let select = |leaves: &Leaves| leaves.take(&mut rest, order, ATOMIC_SCAN_RECORDS);
-            let flow = self.read_values(select, &mut max_bytes, &mut |row, value| Ok(visit(&key_bytes(row.key), value)))?;
+            let flow = self.read(select, &mut max_bytes, &mut |key, value| visit(&key_bytes(key), value))?;
             if flow.is_break() {
                 break;
             }
@@ -421,6 +421,7 @@ impl MemberStore for History {
     fn begin_service(&self) {
         self.engine.begin_service();
         self.space.set_enabled(true);
+        self.segments.reserve();
     }
 
     fn limit_index_cache(&self, bytes: u64) {
@@ -438,13 +439,19 @@ impl MemberStore for History {
 
     fn reclaim_space(&self, need: SpaceNeed) -> Result<(), StoreError> {
         let cleaned = self.clean_thoroughly();
-        let mut live_bytes = 0;
-        for table in TABLES {
-            self.engine.scan(table, EVERYTHING, Order::Asc, &mut |key, value| {
-                live_bytes += (key.len() + value.len()) as u64;
-                ControlFlow::Continue(())
-            })?;
+        if cleaned.as_ref().is_err_and(|error| !is_disk_full(error)) {
+            return cleaned;
         }
+        let mut engine_bytes = 0;
+        let count = &mut |key: &[u8], value: &[u8]| {
+            engine_bytes += (key.len() + value.len()) as u64;
+            ControlFlow::Continue(())
+        };
+        // A corrupted record must not stop the member here.
+        let counted = TABLES
+            .iter()
+            .try_for_each(|table| self.engine.scan(*table, EVERYTHING, Order::Asc, count));
+        let live_bytes = counted.map_or(need.live_bytes, |()| engine_bytes);
         self.engine.reclaim_space(SpaceNeed { live_bytes, ..need }).and(cleaned)
     }
 }

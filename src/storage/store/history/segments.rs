@@ -18,15 +18,17 @@ use metcd_core::kv_store::StoreError;
 use parking_lot::{Mutex, RwLock};
 
 use super::leaves::{Key, Row};
-use crate::disk;
 use crate::store::files::{file_bytes, io_error};
+use crate::{disk, linux};
 
 const BLOCK_BYTES: u64 = 4096;
+/// The rows of about 4,000 deletions.
+const RESERVED_BYTES: u64 = 256 << 10;
 const MAX_OPEN_FOR_READS: usize = if cfg!(test) { 4 } else { 62 };
 /// These files stay open, because only then Linux reports each failed write to the sync.
 const MAX_UNSYNCED: usize = 16;
-/// The descriptors of the history, including those of its two tails.
-pub const MAX_HISTORY_FILES: u64 = (MAX_OPEN_FOR_READS + MAX_UNSYNCED + 2) as u64;
+/// The descriptors of the history, including those of its two tails and of a running sync.
+pub const MAX_HISTORY_FILES: u64 = (MAX_OPEN_FOR_READS + 2 * MAX_UNSYNCED + 2) as u64;
 
 /// The segment that receives a row.
 #[derive(Clone, Copy)]
@@ -84,6 +86,8 @@ type OpenSegment = (Arc<Segment>, Arc<File>);
 struct Appends {
     tails: [Option<OpenSegment>; 2],
     next_number: u64,
+    /// The segment and the end of the last allocation.
+    reserved: (u64, u64),
     /// The oldest segment is the first.
     unsynced: VecDeque<OpenSegment>,
     unsynced_bytes: u64,
@@ -166,13 +170,7 @@ impl Segments {
     pub(super) fn append(&self, tail: Tail, bytes: &[u8], rows: &mut [Row]) -> Result<(), StoreError> {
         self.sync_oldest(MAX_UNSYNCED - 1)?;
         let mut appends = self.appends.lock();
-        let (segment, file) = match &appends.tails[tail as usize] {
-            Some(open) => open.clone(),
-            None => {
-                let created = self.create(&mut appends)?;
-                appends.tails[tail as usize].insert(created).clone()
-            }
-        };
+        let (segment, file) = self.tail(&mut appends, tail)?;
         let is_synced = !appends.unsynced.iter().any(|(other, _)| other.number == segment.number);
         let former_end = segment.bytes.load(Relaxed);
         let mut end = former_end.next_multiple_of(if is_synced { BLOCK_BYTES } else { 1 });
@@ -195,13 +193,35 @@ impl Segments {
         Ok(())
     }
 
-    fn create(&self, appends: &mut Appends) -> Result<OpenSegment, StoreError> {
+    /// Returns a tail, which it creates if necessary.
+    fn tail(&self, appends: &mut Appends, tail: Tail) -> Result<OpenSegment, StoreError> {
+        if let Some(open) = &appends.tails[tail as usize] {
+            return Ok(open.clone());
+        }
         let segment = segment(&self.dir, appends.next_number);
         let file = File::create_new(&segment.path).map_err(|error| io_error("creating", &segment.path, error))?;
         appends.next_number += 1;
         appends.has_unsynced_names = true;
         self.by_number.write().insert(segment.number, segment.clone());
-        Ok((segment, Arc::new(file)))
+        Ok(appends.tails[tail as usize].insert((segment, Arc::new(file))).clone())
+    }
+
+    /// Allocates space for the next rows if possible. The deletions that free a completely full disk have rows too.
+    pub(super) fn reserve(&self) {
+        let mut appends = self.appends.lock();
+        let Ok((segment, file)) = self.tail(&mut appends, Tail::New) else {
+            return;
+        };
+        let end = segment.bytes.load(Relaxed);
+        if appends.reserved >= (segment.number, end + RESERVED_BYTES / 2) {
+            return;
+        }
+        drop(appends);
+        // A partial allocation would take the last blocks from the small files of the member.
+        if disk::writable_bytes(&file).is_ok_and(|bytes| bytes >= 4 * RESERVED_BYTES) {
+            let _ = linux::allocate_without_growth(&file, end, RESERVED_BYTES);
+            self.appends.lock().reserved = (segment.number, end + RESERVED_BYTES);
+        }
     }
 
     pub(super) fn read(&self, segment: &Arc<Segment>, start: u64, buffer: &mut [u8]) -> Result<(), StoreError> {

@@ -52,10 +52,11 @@ fn assert_rows(store: &dyn KvStore, numbers: impl Iterator<Item = u64>) {
     assert!(scan_all(store, Table::Revision) == expected);
 }
 
-/// Returns the size of each segment.
+/// Returns the size of each segment with rows.
 fn files(backend: StoreBackend, dir: &Path) -> BTreeMap<PathBuf, u64> {
     let entries = fs::read_dir(dir.join(format!("{}-history", backend.name()))).unwrap();
-    BTreeMap::from_iter(entries.flatten().map(|entry| (entry.path(), entry.metadata().unwrap().len())))
+    let sizes = entries.flatten().map(|entry| (entry.path(), entry.metadata().unwrap().len()));
+    sizes.filter(|(_, bytes)| *bytes > 0).collect()
 }
 
 fn used_bytes(backend: StoreBackend, dir: &Path) -> u64 {
@@ -199,13 +200,10 @@ fn missing_or_truncated_segment_is_found_at_the_start() {
             drop(store);
             let (first, _) = files(backend, dir).pop_first().unwrap();
             harm(&first);
-            match open_unchecked(backend, dir) {
-                Ok(store) => assert!(!store.survives_crashes() && scan_all(&*store, Table::Revision).is_empty()),
-                Err(error) => {
-                    assert!(backend == StoreBackend::RocksDb && error.to_string().contains(first.to_str().unwrap()));
-                    assert!(files(backend, dir).len() >= 3, "the other rows must stay");
-                }
-            }
+            let error = open_unchecked(backend, dir).err().unwrap().to_string();
+            assert!(error.contains(first.to_str().unwrap()), "{error}");
+            assert!(files(backend, dir).len() >= 3, "the other rows must stay");
+            assert_eq!(has_failed_read(dir), backend == StoreBackend::Sled);
         });
     }
 }
@@ -314,4 +312,17 @@ fn arbitrary_leaf_is_decoded_without_a_panic() {
         let byte = |_| [random.below(16), random.below(256), 0xff][random.index(3)] as u8;
         fuzz_leaf(&Vec::from_iter((0..24).map(byte)));
     }
+}
+
+#[test]
+fn unreadable_segment_does_not_stop_the_cleaning() {
+    with_each_engine(|backend, dir| {
+        let store = serving(backend, dir);
+        put(&*store, 0..1000);
+        let (first, _) = files(backend, dir).pop_first().unwrap();
+        fs::write(&first, [0]).unwrap();
+        delete(&*store, (0..1000).filter(|number| number % 20 != 0));
+        rounds(&*store, PATIENCE_ROUNDS + 1);
+        assert_eq!(used_bytes(backend, dir), 1 + 46 * ROW_BYTES);
+    });
 }

@@ -36,6 +36,10 @@ fn with_each_old_store(test: impl Fn(StoreBackend, &Path, Content)) {
     }
 }
 
+fn has_copy(backend: StoreBackend, dir: &Path) -> bool {
+    dir.join(format!("{}-migration", backend.name())).exists()
+}
+
 /// Returns a check that fails after some steps.
 fn after_steps(mut steps: u32, fail: fn() -> io::Result<()>) -> impl FnMut() -> io::Result<()> {
     move || {
@@ -50,15 +54,15 @@ fn store_is_copied_once() {
         migrate(backend, dir, &mut || Ok(())).unwrap();
         migrate(backend, dir, &mut || panic!("a second copy")).unwrap();
         assert!(read(backend, dir) == (content, false));
-        assert!(!dir.join(format!("{}-1", backend.name())).exists() && !dir.join("migration").exists());
+        assert!(!dir.join(format!("{}-1", backend.name())).exists() && !has_copy(backend, dir));
     });
 }
 
 #[test]
-fn failed_copy_keeps_the_old_store_until_the_next_start() {
+fn stop_ends_the_start_and_keeps_the_old_store() {
     with_each_old_store(|backend, dir, content| {
-        migrate(backend, dir, &mut after_steps(40, || Err(io::ErrorKind::StorageFull.into()))).unwrap();
-        assert!(read(backend, dir) == (content.clone(), true) && !dir.join("migration").exists());
+        migrate(backend, dir, &mut after_steps(40, || Err(io::ErrorKind::Interrupted.into()))).unwrap_err();
+        assert!(read(backend, dir) == (content.clone(), true) && !has_copy(backend, dir));
         migrate(backend, dir, &mut || Ok(())).unwrap();
         assert!(read(backend, dir) == (content, false));
     });
@@ -75,5 +79,19 @@ fn copy_that_has_crashed_is_repeated_by_the_second_start() {
             migrate(backend, dir, &mut || Ok(())).unwrap();
             assert!(read(backend, dir) == (content.clone(), is_old));
         }
+    });
+}
+
+#[test]
+fn crashed_store_gets_the_current_format() {
+    with_each_old_store(|backend, dir, content| {
+        drop(open(backend, dir).unwrap());
+        migrate(backend, dir, &mut || Ok(())).unwrap();
+        let kept = if backend == StoreBackend::Sled {
+            vec![Vec::new(); TABLES.len()]
+        } else {
+            content
+        };
+        assert!(read(backend, dir) == (kept, false));
     });
 }

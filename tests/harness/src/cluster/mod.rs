@@ -201,15 +201,17 @@ impl Node {
     /// Injects a fault of strace into some system calls of one thread, and writes these calls to `trace`. Drop the result before the
     /// cluster, because a delayed thread cannot exit.
     pub async fn trace_thread(&self, name: &str, calls: &str, fault: &str, trace: &Path) -> Running {
+        self.trace_thread_on(name, calls, fault, &[], trace).await
+    }
+
+    /// Like [`trace_thread`](Self::trace_thread), for the calls on these files.
+    pub async fn trace_thread_on(&self, name: &str, calls: &str, fault: &str, files: &[PathBuf], trace: &Path) -> Running {
         let mut threads = std::fs::read_dir(format!("/proc/{}/task", self.pid())).unwrap().flatten();
         let thread = threads.find(|thread| std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|found| found.trim() == name));
         let (calls, fault) = (format!("trace={calls}"), format!("inject={calls}:{fault}"));
-        attach_strace(
-            &["-e", &calls, "-e", &fault],
-            thread.expect(name).file_name().to_str().unwrap(),
-            trace,
-        )
-        .await
+        let mut options = vec!["-e", &calls, "-e", &fault];
+        options.extend(files.iter().flat_map(|file| ["-P", file.to_str().unwrap()]));
+        attach_strace(&options, thread.expect(name).file_name().to_str().unwrap(), trace).await
     }
 
     /// Replaces the flags with those of etcd, which derives the IDs from the sorted names in `initial_cluster`.

@@ -7,7 +7,7 @@
 # packaging/docker.toml describes the settings for a cluster.
 # The image contains all storage engines. `--build-arg FEATURES=` omits RocksDB and shortens the build.
 
-ARG RUST=1
+ARG RUST=1.100
 # `scripts/package --images` replaces this stage with the program of the other release files.
 FROM rust:${RUST}-slim-bookworm AS build
 ARG FEATURES="rocksdb"

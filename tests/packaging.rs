@@ -51,6 +51,12 @@ fn each_file_names_the_image_as_docker_load_does() {
 }
 
 #[test]
+fn the_image_is_built_with_the_required_rust() {
+    let required = ("ARG".to_owned(), concat!("RUST=", env!("CARGO_PKG_RUST_VERSION")).to_owned());
+    assert!(instructions().contains(&required), "the Dockerfile lacks {required:?}");
+}
+
+#[test]
 fn the_packaged_configurations_are_accepted() {
     for file in ["packaging/metcd.toml", "packaging/docker.toml"] {
         let output = Command::new(env!("CARGO_BIN_EXE_metcd"))

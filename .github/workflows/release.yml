@@ -27,7 +27,7 @@ jobs:
       # The files are tested on Debian 12, which is older than the runner.
       METCD_SUITE: bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The Debian package is upgraded from the previous release.
           fetch-depth: 0
@@ -35,7 +35,7 @@ jobs:
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
       - run: sudo apt-get update && sudo apt-get install -y buildah debian-archive-keyring debootstrap nghttp2-client
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.15"
       - run: scripts/package-test --prepare
@@ -86,7 +86,7 @@ jobs:
       - name: Only one job uploads the pure Python package
         if: runner.arch != 'X64'
         run: rm release/*-any.whl
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ runner.arch }}
           if-no-files-found: error
@@ -102,8 +102,8 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v7
+      - uses: actions/download-artifact@v8
         with:
           path: release
           merge-multiple: true

@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use encoding_rs::WINDOWS_1252;
+use encoding_rs::UTF_8;
 use indicatif::ProgressBar;
 use metcd_client::KeyValue;
 use metcd_setup::config::MAX_VALUE_BYTES;
@@ -89,7 +89,8 @@ fn is_link_of_data(path: &Path) -> bool {
 /// Detects a line in a code page, or in UTF-16 with a byte-order mark, as `echo` writes it in Windows PowerShell.
 fn is_line_of_another_encoding(file: &[u8]) -> bool {
     let has_ending = file.ends_with(b"\n") || file.ends_with(b"\n\0");
-    has_ending && str::from_utf8(file).is_err() && trimmed_setting(WINDOWS_1252.decode(file).0.as_bytes()).is_some()
+    // `decode` follows a byte-order mark and replaces invalid bytes, so the control characters are found without the code page.
+    has_ending && str::from_utf8(file).is_err() && trimmed_setting(UTF_8.decode(file).0.as_bytes()).is_some()
 }
 
 impl FileArgs {

@@ -296,16 +296,7 @@ fn the_error_for_an_unquoted_string_shows_a_line_that_works() {
         ("cluster", "join = http://a:1", r#"join = "http://a:1""#),
     ] {
         let error = refusal(&format!("[{section}]\r\n{line}\r\n"), &[], &[]);
-        // The data of a member of 0.8.0 is in /srv/disk.
-        let cut = if line.ends_with("#2") {
-            ". To keep the value that 0.8.0 has used, omit the text from # on"
-        } else {
-            ""
-        };
-        assert_eq!(
-            error,
-            format!("node.toml:2: not valid TOML: a string needs quotes: write {quoted}{cut}")
-        );
+        assert_eq!(error, format!("node.toml:2: not valid TOML: a string needs quotes: write {quoted}"));
         load(&format!("[{section}]\n{quoted}\n"), &[], &[]).expect(quoted);
     }
     for line in ["name = \"a", "name =", "name = 1\nname = 2", "join = [a, b]"] {

@@ -68,11 +68,10 @@ async fn member_with_the_lowest_limits_applies_the_writes_of_a_member_with_the_h
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn write_that_an_older_leader_would_drop_waits_for_the_upgrade() {
-    let cluster = start(Setup::of(2), &[LARGE, &["cluster.feature_level=3"]]).await;
+async fn large_write_and_lease_succeed_at_a_pinned_feature_level() {
+    let cluster = start(Setup::of(2).set("raft.election_ticks=60"), &[LARGE, &["cluster.feature_level=3"]]).await;
     let (status, response) = large_transaction(&cluster).await;
-    assert!(status == 503 && response["outcome"] == "not_applied", "{status} {response}");
-    assert!(response["detail"].as_str().unwrap().contains("needs feature level 4"), "{response}");
+    assert_eq!(status, 200, "{response}");
     assert!(cluster.put(2, "after", "value").await.unwrap().is_success());
 
     // At this level, the follower chooses a random lease ID.

@@ -32,7 +32,7 @@ pub(crate) fn metcd() -> String {
 }
 
 /// Adds the flags to each client command in the text of a server, because a copied command must not reach another cluster. Membership
-/// conflicts and the shortages of 0.8.0 have no fields from which their commands could be written.
+/// conflicts have no fields from which their commands could be written.
 pub(crate) fn of_server(text: &str) -> String {
     with_flags(text, &FLAGS.lock())
 }
@@ -69,13 +69,7 @@ pub(crate) fn of_shortage(text: &str, reported: Option<&Reported>, commands: Com
     let Some(reported) = reported else { return of_server(text) };
     match details::<Shortage>(reported.details.as_ref()) {
         Some(shortage) => format!("{}: {}", reported.cause, shortage.advice(commands)),
-        // Without details, the text has a placeholder for the prefix of a deletion.
-        None if reported.limit == "memory" && commands.deleted != Commands::PLAIN.deleted => {
-            let Commands { metcd, deleted } = commands;
-            format!("{}. For this prefix, run `{metcd} del {deleted} --batches`", of_server(text))
-        }
-        // The cause can quote a prefix.
-        None => (text.strip_prefix(&reported.cause)).map_or_else(|| of_server(text), |advice| reported.cause.clone() + &of_server(advice)),
+        None => of_server(text),
     }
 }
 
@@ -138,10 +132,6 @@ mod tests {
             "{message}"
         );
         let message = shown("quota_exceeded", "any wording", Some(responses::shortage(&Shortage::Deletion)));
-        assert!(message.contains("`metcd --local=c del --prefix a --batches`"), "{message}");
-        let mut without_details = responses::shortage(&Shortage::Deletion);
-        without_details.details = None;
-        let message = shown("quota_exceeded", "any wording", Some(without_details));
         assert!(message.contains("`metcd --local=c del --prefix a --batches`"), "{message}");
     }
 

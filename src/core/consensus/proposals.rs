@@ -108,9 +108,6 @@ impl Proposal {
     /// # Errors
     /// The command needs a higher feature level.
     pub fn new(command: &Command, cluster_level: u32, gate: Arc<Gate>, ttl_ticks: u64) -> Result<Proposal, NotYet> {
-        if cluster_level < level::LARGE_COMMANDS && command.encoded_len() > 36 << 20 {
-            level::admit(level::LARGE_COMMANDS, cluster_level)?;
-        }
         let command = match cluster_level >= level::COMPRESSED_VALUES {
             true => compression::compress(command),
             false => Cow::Borrowed(command),

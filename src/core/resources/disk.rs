@@ -12,7 +12,7 @@ pub const WITNESS_BYTES: u64 = 240 << 20;
 const MIN_FREED_BYTES: u64 = 1 << 20;
 /// The further disk space with which a failed attempt is repeated. The log alone varies by less.
 const MIN_GAINED_BYTES: u64 = 8 << 20;
-/// `metcd status` of 0.8.0 recognizes this text.
+/// The warning in the server log and in `/status`.
 pub const TOO_SMALL: &str = "the disk is too small for a snapshot of the keys, so the log will fill it: enlarge the disk";
 
 /// Returns the default of `limits.min_free_disk`, the space for deletions and their compaction. A small volume must still accept writes.

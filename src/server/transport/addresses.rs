@@ -11,8 +11,7 @@ use super::error::url_of;
 /// Error codes that indicate a different server at the peer's address.
 pub(super) const WRONG_SERVER_CODES: [&str; 3] = [WRONG_RECEIVER, SUCCESSION, "cluster_mismatch"];
 pub(super) const WRONG_RECEIVER: &str = "wrong_receiver";
-/// A new member has the address of the receiver, which needs no operator. A response has [`WRONG_RECEIVER`] and this name as a field,
-/// because 0.8.0 would not try its next address after another code.
+/// A new member has the address of the receiver, which needs no operator.
 pub(super) const SUCCESSION: &str = "receiver_replaced";
 
 /// The addresses of one peer. The current address is used until it fails.

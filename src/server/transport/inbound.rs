@@ -109,8 +109,6 @@ impl Problem {
         if *code == UNKNOWN_ROUTE {
             // Signal to a client at the wrong port that its request had no effect.
             document["outcome"] = "not_applied".into();
-        } else if *code == SUCCESSION {
-            (document["code"], document[SUCCESSION]) = (WRONG_RECEIVER.into(), true.into());
         }
         document
     }
@@ -356,7 +354,6 @@ impl Inner {
             return Ok(());
         }
         let (code, cause) = match self.service.may_succeed(addressing.to) {
-            // 0.8.0 compares this text.
             true => (SUCCESSION, "a new member has this address"),
             false => (WRONG_RECEIVER, "a peer URL is wrong"),
         };

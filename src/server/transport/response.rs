@@ -118,6 +118,7 @@ pub(super) async fn read_problem(mut response: reqwest::Response) -> (String, St
 fn parse_problem(body: &[u8]) -> (String, String) {
     let problem: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
     let text = |name: &str| problem.get(name).and_then(|value| value.as_str()).unwrap_or_default().to_owned();
+    // A member of 0.9.0 sends this code as a field of `wrong_receiver`.
     let code = (problem[SUCCESSION] == true).then(|| SUCCESSION.to_owned());
     (code.unwrap_or_else(|| text("code")), text("detail"))
 }

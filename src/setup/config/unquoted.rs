@@ -27,11 +27,5 @@ pub(super) fn advice(line: &str) -> Option<String> {
     }
     let quoted = Value::from(without_password(value));
     let line = format!("{} = {quoted} {}", key.trim(), comment.trim());
-    // With the whole text, an upgraded member could start on an empty directory.
-    let cut = if value.contains('#') {
-        ". To keep the value that 0.8.0 has used, omit the text from # on"
-    } else {
-        ""
-    };
-    Some(format!("a string needs quotes: write {}{cut}", line.trim_end()))
+    Some(format!("a string needs quotes: write {}", line.trim_end()))
 }

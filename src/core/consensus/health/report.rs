@@ -19,7 +19,7 @@ pub(super) struct Report {
     pub(super) impairment: Option<Impairment>,
     /// The store has failed a read. An impairment hides this.
     pub(super) has_failed_read: bool,
-    /// The state machine lags behind the commits. In 0.8.0, an impairment hides this.
+    /// The state machine lags behind the commits.
     pub(super) has_backlog: bool,
     /// The state machine has yet to apply an entry of the current term. A backlog hides this.
     pub(super) awaits_term: bool,

@@ -84,8 +84,6 @@ pub(crate) const RECORDED_LEASE_EXPIRY: u32 = FIFTH;
 
 /// Members can connect to `https` peer URLs.
 pub(crate) const TLS_PEERS: u32 = SECOND;
-/// Commands can exceed 36 MiB. Below this level, a leader of 0.8.0 drops such a command of a follower.
-pub(crate) const LARGE_COMMANDS: u32 = FOURTH;
 /// A member continues the installation of a snapshot after a crash.
 pub const RESUMABLE_INSTALLATION: u32 = FOURTH;
 /// The first revision after the restore of a restored cluster does not get ahead of the clock. A late member derives the same revision

@@ -196,10 +196,9 @@ fn rejection<T>(url: &str, error: ClientError) -> Result<Result<T, String>, Serv
     }
     Err(ServerError::Refused(match code.as_str() {
         NO_PROBLEM => format!("{url} returned {status} without a metcd error code: {JOIN_SETTING} requires the client URL of a member"),
-        // The detail advises a flag of the client commands, but 0.8.0 names the URL only there.
-        "tls_required" => {
-            let remedy = problem.client_url.map_or(detail, |url| format!("set {JOIN_SETTING} to {url}"));
-            format!("{url} requires TLS: {remedy}. For a private CA, start this member {WITH_JOIN_CA}")
+        // The detail advises a flag of the client commands.
+        "tls_required" if let Some(client_url) = &problem.client_url => {
+            format!("{url} requires TLS: set {JOIN_SETTING} to {client_url}. For a private CA, start this member {WITH_JOIN_CA}")
         }
         code if matches!(status, 401 | 403) => format!(
             "{url} rejected this member ({status} {code}): {detail}. Set cluster.join_token_file to a current token of a user with the \

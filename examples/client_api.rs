@@ -12,17 +12,16 @@ use bytes::Bytes;
 use metcd::client::Trust;
 use metcd::client::watch::{Event, EventKind, Message, Watch, WatchOptions};
 use metcd::client::{
-    ByteStream, Changes, Client, ClientError, Condition, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT, Deleted, GetOptions, HistoryOptions, KeyValue,
-    Leader, Lease, LeaseDetail, ListOptions, Member, Members, NewMember, NewToken, Outcome, Page, PastChange, Problem, Put, PutOptions,
-    Range, Role, Scan, Token, User, Waited, delete_operation, percent_encode, put_operation,
+    Access, AuthStatus, Compacted, Compare, CompareOp, Health, KeptLease, Key, Keys, LocalCopy, Lock, LockError, Membership, Observer, Op,
+    Permission, PermissionCheck, Status, StoreHash, TrustError, Txn, TxnResponse, UpdateMember,
 };
 use metcd::client::{
-    Compare, CompareOp, Health, KeptLease, Key, Keys, LocalCopy, Lock, LockError, Membership, Observer, Op, Status, TrustError, Txn,
-    TxnResponse,
+    ByteStream, Changes, Client, ClientError, Condition, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT, Deleted, GetOptions, HistoryOptions, KeyValue,
+    Leader, Lease, LeaseDetail, ListOptions, Member, NewMember, NewToken, Outcome, Page, PastChange, Problem, Put, PutOptions, Range, Role,
+    Scan, Token, User, Waited, percent_encode,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 
 type Checked = Result<(), ClientError>;
 
@@ -57,11 +56,10 @@ fields!(Member {
     id: u64, name: String, peer_url: String, client_url: String, role: String,
     wanted_role: Option<String>, replaces: Option<u64>, healthy: Option<bool>, match_index: Option<u64>,
 });
-fields!(Members { cluster_id: String, leader: Option<u64>, members: Vec<Member> });
 fields!(NewMember { id: Option<u64>, peer_url: String, client_url: Option<String>, name: Option<String>, role: Option<&'static str> });
 fields!(Leader { id: u64, term: u64, client_url: Option<String> });
 fields!(User { name: String, roles: Vec<String>, certificate: bool });
-fields!(Role { name: String, permissions: Vec<Value>, builtin: bool });
+fields!(Role { name: String, permissions: Vec<Permission>, builtin: bool });
 fields!(Token { id: String, user: String, label: String, remaining: Option<f64> });
 fields!(NewToken {
     id: String,
@@ -81,7 +79,8 @@ fn traits() {
     fn error<T: Clone + PartialEq + std::error::Error + Send + Sync>() {}
     fn handle<T: Clone + Debug + Send + Sync>() {}
     json::<(KeyValue, Deleted, Page, Changes, PastChange, Event, EventKind, Lease, LeaseDetail)>();
-    json::<(Member, Members, Leader, User, Role, Token, NewToken)>();
+    json::<(Member, Leader, User, Role, Token, NewToken)>();
+    json::<(Access, AuthStatus, Compacted, Permission, PermissionCheck, StoreHash, UpdateMember)>();
     serializable::<(Put, NewMember)>();
     error::<ClientError>();
     error::<Problem>();
@@ -128,6 +127,7 @@ fn any_bytes<A: AsRef<[u8]>, B: AsRef<[u8]>>(client: Client, copy: &LocalCopy, f
 fn any_keys<K: Into<Keys>>(keys: fn() -> K, op: CompareOp, value: impl AsRef<[u8]>) {
     let _: [Op; 2] = [Op::get(keys()), Op::delete(keys())];
     let _: Compare = Compare::value(keys(), op, value);
+    let _: fn(Access, K) -> Permission = Permission::new;
     let _: [fn(K, CompareOp, u64) -> Compare; 4] = [Compare::version, Compare::create_revision, Compare::mod_revision, Compare::lease];
 }
 
@@ -167,7 +167,8 @@ async fn transactions(client: &Client, op: CompareOp) -> Checked {
         Op::list(Range::prefix(""), &ListOptions::default()),
         Op::delete(Range::prefix("prefix")),
     ];
-    let _: (fn(Txn) -> Op, fn(Op, u64) -> Op, fn(Op) -> Op) = (Op::txn, Op::with_lease, Op::with_prev);
+    let _: (fn(Txn) -> Op, fn(Op) -> Op) = (Op::txn, Op::with_prev);
+    let _: [fn(Op, u64) -> Op; 2] = [Op::with_lease, Op::with_revision];
     let _: fn(Txn, Compare) -> Txn = Txn::when;
     let _: [fn(Txn, Op) -> Txn; 2] = [Txn::then, Txn::or_else];
     let _: TxnResponse = client.transact(&Txn::new()).await?;
@@ -209,8 +210,6 @@ async fn keys(client: &Client) -> Checked {
     let (Waited::Changed(KeyValue { .. }) | Waited::Absent | Waited::TimedOut) = client.wait(b"key", Some(1u64), TTL).await?;
     let condition @ (Condition::Always | Condition::Revision(0..) | Condition::Exists | Condition::Absent) = Condition::default();
     let _: Option<Deleted> = client.delete(b"key", condition).await?;
-    let operations: [Value; 2] = [put_operation(b"a", b"value"), delete_operation(b"b")];
-    let _: Value = client.txn(&json!({"success": operations})).await?;
     let _: Changes = client.key_history(b"key", &HistoryOptions::default()).await?;
     Ok(())
 }
@@ -254,17 +253,20 @@ async fn members(client: &Client) -> Checked {
         client.member_status().await?,
         client.member_health().await?,
     );
-    let _: Members = client.members().await?;
+    let mut update = UpdateMember::default();
+    let _: [&mut Option<String>; 3] = [&mut update.peer_url, &mut update.client_url, &mut update.name];
     let _: (Member, bool) = client.add_member(&NewMember::default()).await?;
     let _: (Member, bool) = client.replace_member(1u64, &NewMember::default()).await?;
-    let _: [Member; 2] = [client.promote_member(1u64).await?, client.update_member(1u64, &json!({})).await?];
+    let _: [Member; 2] = [client.promote_member(1u64).await?, client.update_member(1u64, &update).await?];
     let _: [Leader; 2] = [client.leader().await?, client.transfer_leader(1u64).await?];
     client.remove_member(1u64, false).await
 }
 
 async fn maintenance(client: &Client) -> Checked {
-    let _: [Value; 3] = [client.status().await?, client.health().await?, client.hash(Some(1u64)).await?];
-    let _: [Value; 2] = [client.compact(1u64).await?, client.leap(1u64).await?];
+    let hash: StoreHash = client.hash(Some(1u64)).await?;
+    let _: (u64, String) = (hash.revision, hash.hash);
+    let [compacted, _]: [Compacted; 2] = [client.compact(1u64).await?, client.jump_to_revision(1u64).await?];
+    let _: [u64; 2] = [compacted.revision, compacted.compacted_revision];
     let mut stream: ByteStream = client.snapshot().await?;
     let _: [Option<u64>; 3] = [stream.revision(), stream.expected_bytes(), stream.estimated_bytes()];
     let _: Option<Bytes> = stream.next().await?;
@@ -273,9 +275,12 @@ async fn maintenance(client: &Client) -> Checked {
 }
 
 async fn authentication(client: &Client) -> Checked {
-    let _: Value = client.auth_status().await?;
+    let status: AuthStatus = client.auth_status().await?;
+    let _: (bool, u64) = (status.enabled, status.revision);
     let _: Vec<String> = client.enable_auth(true).await?;
-    let _: Value = client.check_permission(Some("user"), &json!({})).await?;
+    let [permission, ..] = [Access::Read, Access::Write, Access::Readwrite].map(|access| Permission::new(access, "key"));
+    let check: PermissionCheck = client.check_permission(Some("user"), &permission).await?;
+    let _: (bool, Vec<Permission>, Access, Keys) = (check.allowed, check.missing, permission.access, permission.keys);
     let _: NewToken = client.login("user", "password").await?;
     let _: (Option<String>, String) = (client.own_name().await?, client.logout().await?);
     let _: Vec<Token> = client.tokens().await?;
@@ -283,7 +288,7 @@ async fn authentication(client: &Client) -> Checked {
     client.remove_token("1").await
 }
 
-async fn users_and_roles(client: &Client, roles: &[String], permissions: &[Value]) -> Checked {
+async fn users_and_roles(client: &Client, roles: &[String], permissions: &[Permission]) -> Checked {
     let _: (Vec<User>, Vec<Role>) = (client.users().await?, client.roles().await?);
     let _: Option<User> = client.add_user("user", roles).await?;
     let _: Option<User> = client.add_user_with_password("user", roles, "password").await?;
@@ -295,7 +300,7 @@ async fn users_and_roles(client: &Client, roles: &[String], permissions: &[Value
         .await?;
     let _: Option<Role> = client.add_role("role", permissions).await?;
     let _: Role = client
-        .edit_permissions_of("role", |all| Vec::<Value>::extend_from_slice(all, permissions))
+        .edit_permissions_of("role", |all| Vec::<Permission>::extend_from_slice(all, permissions))
         .await?;
     client.remove_role("role").await?;
     client.remove_user("user").await

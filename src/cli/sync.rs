@@ -18,7 +18,7 @@ use metcd_setup::config::MAX_VALUE_BYTES;
 
 use super::changes::batch::{Batch, BatchWriter, KeyResult, Write};
 use super::changes::compare::{Difference, State, compare};
-use super::changes::guard::{Attempt, PrefixGuard};
+use super::changes::guard::{Attempt, PrefixGuard, restore_command};
 use super::changes::show::{Effect, Keys, Report};
 use super::changes::space::Space;
 use super::client::Session;
@@ -185,9 +185,10 @@ impl Sync<'_> {
             let writes = Vec::from_iter(differences.iter().map(Difference::write));
             // Without --patch, the values need no memory during the write.
             let patch = self.args.patch.then_some(differences).into_iter().flatten();
+            let is_revertible = guard.is_revertible();
             match guard.apply(self.session, bytes(&self.args.prefix), revision, &writes).await? {
                 Attempt::Applied { revision } => {
-                    let restore = guard.restore_command(self.session, bytes(&self.args.prefix), revision);
+                    let restore = (!is_revertible).then(|| restore_command(self.session, bytes(&self.args.prefix), revision));
                     self.report.revert = self.report.revert.take().or(restore);
                     self.report.add_transaction(self.session, revision, &writes);
                     self.report.patch.extend(patch);

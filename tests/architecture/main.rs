@@ -1,6 +1,7 @@
 //! Structural checks: the documents name existing code, each safety rule has a test, modules are layered, required build settings are
 //! present, and a release build cannot contain mutants.
 
+mod client;
 mod imports;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -284,6 +285,23 @@ fn rustdoc_shows_only_the_client() {
         .filter(|item| !item.contains("#[doc(hidden)]") && !item.contains("pub(crate)"))
         .collect();
     assert!(matches!(shown[..], [item] if item.ends_with("client")), "{shown:?}");
+}
+
+/// A misspelled name in `json["name"]` reads as `null`, whereas the compiler checks the field of a type.
+#[test]
+fn the_command_line_indexes_no_json_by_strings() {
+    let mut found = Vec::new();
+    for module in METCD.0.values().filter(|module| module.file.starts_with("cli/")) {
+        for tokens in module.code.windows(4) {
+            let [subject, open, name, close] = tokens else { continue };
+            let is_value = subject != "in" && subject.ends_with(|c: char| c.is_alphanumeric() || ")]?".contains(c));
+            let is_index = is_value && open == "[" && name.starts_with('"') && close == "]";
+            if is_index || (subject == "." && open == "pointer") {
+                found.push((&module.file, tokens.concat()));
+            }
+        }
+    }
+    assert!(found.is_empty(), "use a type: {found:#?}");
 }
 
 /// The groups of `src/core/state`, lowest layer first. `mod` stands for the items and re-exports of `state/mod.rs`.

@@ -4,20 +4,37 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, StatusCode, header};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 
 use super::credentials::{Credentials, bearer};
 use super::encode::Target;
 use super::request::ClientRequest;
 use super::{Client, ClientError, json, percent_encode};
 use crate::v1::{
-    AuthStatus, CreatedToken, EnableAuth, Login, NewToken, Role, RoleUpdate, Roles, Token, TokenRequest, Tokens, User, UserUpdate, Users,
+    AuthStatus, CreatedToken, EnableAuth, Login, NewToken, Permission, PermissionCheck, Role, RoleUpdate, Roles, Token, TokenRequest,
+    Tokens, User, UserUpdate, Users,
 };
 
 /// Maximum number of attempts of a read-modify-write that conflicts with concurrent changes.
 const EDITS: usize = 5;
+
+/// The body of `POST /v1/auth/check`.
+#[derive(Serialize)]
+struct CheckRequest<'a> {
+    #[serde(flatten)]
+    permission: &'a Permission,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<&'a str>,
+}
+
+/// The response of `GET /v1/auth/me`.
+#[derive(Deserialize)]
+struct Caller {
+    user: Option<String>,
+    #[serde(default)]
+    permissions: Vec<Permission>,
+}
 
 impl Client {
     /// Authenticates all requests with `token`.
@@ -70,11 +87,17 @@ impl Client {
         self.remove_token(id).await.map(|()| id.to_owned())
     }
 
-    /// Returns whether authentication is enabled: `{"enabled","revision"}`.
+    /// Returns whether authentication is enabled.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn auth_status(&self) -> Result<Value, ClientError> {
+    pub async fn auth_status(&self) -> Result<AuthStatus, ClientError> {
+        self.auth_status_as().await
+    }
+
+    /// Like [`auth_status`](Client::auth_status), with another type for the response.
+    #[doc(hidden)]
+    pub async fn auth_status_as<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         self.fetch(&self.reading(Target::new("/v1/auth"))).await
     }
 
@@ -89,15 +112,18 @@ impl Client {
         Ok(warnings)
     }
 
-    /// Checks whether a user (by default the caller) has a permission: `{"allowed":false,"missing":[…]}`.
+    /// Checks whether a user (by default the caller) has a permission.
     ///
     /// # Errors
     /// See [`ClientError`]. Fails with `user_not_found` for an unknown user.
-    pub async fn check_permission(&self, user: Option<&str>, permission: &Value) -> Result<Value, ClientError> {
-        let mut body = permission.clone();
-        if let Some(user) = user {
-            body["user"] = user.into();
-        }
+    pub async fn check_permission(&self, user: Option<&str>, permission: &Permission) -> Result<PermissionCheck, ClientError> {
+        self.check_permission_as(user, permission).await
+    }
+
+    /// Like [`check_permission`](Client::check_permission), with another type for the response.
+    #[doc(hidden)]
+    pub async fn check_permission_as<T: DeserializeOwned>(&self, user: Option<&str>, permission: &Permission) -> Result<T, ClientError> {
+        let body = CheckRequest { permission, user };
         let call = ClientRequest::once(Method::POST, Target::new("/v1/auth/check"), json::to_bytes(&body)?).harmless();
         self.fetch(&call).await
     }
@@ -161,8 +187,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn own_name(&self) -> Result<Option<String>, ClientError> {
-        let own: Value = self.fetch(&self.reading(Target::new("/v1/auth/me"))).await?;
-        Ok(own["user"].as_str().map(str::to_owned))
+        let own: Caller = self.fetch(&self.reading(Target::new("/v1/auth/me"))).await?;
+        Ok(own.user)
     }
 
     /// Returns the permissions of the authenticated user.
@@ -170,9 +196,9 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     #[doc(hidden)]
-    pub async fn own_permissions(&self) -> Result<Vec<Value>, ClientError> {
-        let own: Value = self.fetch(&self.reading(Target::new("/v1/auth/me"))).await?;
-        Ok(own["permissions"].as_array().cloned().unwrap_or_default())
+    pub async fn own_permissions(&self) -> Result<Vec<Permission>, ClientError> {
+        let own: Caller = self.fetch(&self.reading(Target::new("/v1/auth/me"))).await?;
+        Ok(own.permissions)
     }
 
     /// Changes the roles of a user.
@@ -211,7 +237,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn add_role(&self, name: &str, permissions: &[Value]) -> Result<Option<Role>, ClientError> {
+    pub async fn add_role(&self, name: &str, permissions: &[Permission]) -> Result<Option<Role>, ClientError> {
         let permissions = permissions.to_vec();
         self.add(&role_target(name), &RoleUpdate { permissions }).await
     }
@@ -220,7 +246,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`]. Fails with `role_not_found` for an unknown role.
-    pub async fn edit_permissions_of(&self, name: &str, edit: impl Fn(&mut Vec<Value>)) -> Result<Role, ClientError> {
+    pub async fn edit_permissions_of(&self, name: &str, edit: impl Fn(&mut Vec<Permission>)) -> Result<Role, ClientError> {
         self.edit(&role_target(name), |Role { mut permissions, .. }| {
             edit(&mut permissions);
             RoleUpdate { permissions }

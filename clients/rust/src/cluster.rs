@@ -2,12 +2,11 @@
 
 use http::Method;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use super::encode::Target;
 use super::request::ClientRequest;
 use super::{ByteStream, Client, ClientError, Health, Membership, Status, json};
-use crate::v1::{AddMember, Compact, Leader, Member, Members, NewMember, ReplaceMember, Transfer};
+use crate::v1::{AddMember, Compact, Compacted, Leader, Member, NewMember, ReplaceMember, StoreHash, Transfer, UpdateMember};
 
 impl Client {
     /// Lists the members as seen by the leader or, with serializable reads, by the responding member.
@@ -15,14 +14,6 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn membership(&self) -> Result<Membership, ClientError> {
-        self.fetch(&self.reading(Target::new("/members"))).await
-    }
-
-    /// Like [`membership`](Self::membership), but the result does not distinguish a witness from a data member.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn members(&self) -> Result<Members, ClientError> {
         self.fetch(&self.reading(Target::new("/members"))).await
     }
 
@@ -72,9 +63,9 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn update_member(&self, id: u64, fields: &Value) -> Result<Member, ClientError> {
+    pub async fn update_member(&self, id: u64, update: &UpdateMember) -> Result<Member, ClientError> {
         let target = Target::new(&format!("/members/{id}"));
-        let call = ClientRequest::once(Method::PATCH, target, json::to_bytes(fields)?)
+        let call = ClientRequest::once(Method::PATCH, target, json::to_bytes(update)?)
             .harmless()
             .slow();
         self.fetch(&call).await
@@ -114,7 +105,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn member_status(&self) -> Result<Status, ClientError> {
-        self.fetch(&ClientRequest::read(Target::new("/status")).untimed()).await
+        self.member_status_as().await
     }
 
     /// Checks that the responding member is ready, and returns its warnings. Waits for a leader.
@@ -122,22 +113,18 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. An unhealthy member is an error with the status 503.
     pub async fn member_health(&self) -> Result<Health, ClientError> {
-        self.fetch(&ClientRequest::read(Target::new("/health"))).await
+        self.member_health_as().await
     }
 
-    /// Like [`member_status`](Client::member_status), with all fields as JSON.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn status(&self) -> Result<Value, ClientError> {
+    /// Like [`member_status`](Client::member_status), with another type for the response.
+    #[doc(hidden)]
+    pub async fn member_status_as<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         self.fetch(&ClientRequest::read(Target::new("/status")).untimed()).await
     }
 
-    /// Like [`member_health`](Client::member_health), with all fields as JSON.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn health(&self) -> Result<Value, ClientError> {
+    /// Like [`member_health`](Client::member_health), with another type for the response.
+    #[doc(hidden)]
+    pub async fn member_health_as<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         self.fetch(&ClientRequest::read(Target::new("/health"))).await
     }
 
@@ -157,11 +144,17 @@ impl Client {
         self.send(&ClientRequest::read(Target::new("/readyz")).untimed()).await.map(drop)
     }
 
-    /// Compacts the history before a revision and returns the JSON response.
+    /// Compacts the history before a revision.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn compact(&self, revision: u64) -> Result<Value, ClientError> {
+    pub async fn compact(&self, revision: u64) -> Result<Compacted, ClientError> {
+        self.compact_as(revision).await
+    }
+
+    /// Like [`compact`](Client::compact), with another type for the response.
+    #[doc(hidden)]
+    pub async fn compact_as<T: DeserializeOwned>(&self, revision: u64) -> Result<T, ClientError> {
         let body = json::to_bytes(&Compact { revision, leap: false })?;
         self.fetch(&ClientRequest::keyed(Method::POST, Target::new("/v1/compact"), body))
             .await
@@ -172,17 +165,23 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn leap(&self, revision: u64) -> Result<Value, ClientError> {
+    pub async fn jump_to_revision(&self, revision: u64) -> Result<Compacted, ClientError> {
         let body = json::to_bytes(&Compact { revision, leap: true })?;
         self.fetch(&ClientRequest::keyed(Method::POST, Target::new("/v1/compact"), body))
             .await
     }
 
-    /// Returns the hash of the store at a revision (by default the current revision): `{"revision","hash"}`.
+    /// Returns the hash of the store at a revision (by default the current revision).
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn hash(&self, revision: Option<u64>) -> Result<Value, ClientError> {
+    pub async fn hash(&self, revision: Option<u64>) -> Result<StoreHash, ClientError> {
+        self.hash_as(revision).await
+    }
+
+    /// Like [`hash`](Client::hash), with another type for the response.
+    #[doc(hidden)]
+    pub async fn hash_as<T: DeserializeOwned>(&self, revision: Option<u64>) -> Result<T, ClientError> {
         let mut target = Target::new("/v1/hash");
         target.set_number("revision", revision);
         self.fetch(&self.reading(target).slow()).await

@@ -1,16 +1,15 @@
-//! Keys: put, get, delete, list, transactions.
+//! Keys: put, get, delete, list.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode, header};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::encode::{Target, millis};
 use super::request::ClientRequest;
-use super::{Client, ClientError, json};
-use crate::v1::{self, Deleted, KeyValue, Page};
+use super::{Client, ClientError};
+use crate::v1::{Deleted, KeyValue, Page};
 
 /// Precondition of a put or delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -255,20 +254,6 @@ impl Client {
         self.reading(target)
     }
 
-    /// Like [`transact`](Client::transact), with the JSON format of the HTTP API.
-    ///
-    /// # Errors
-    /// See [`ClientError`].
-    pub async fn txn(&self, txn: &Value) -> Result<Value, ClientError> {
-        self.txn_text(json::to_bytes(txn)?).await
-    }
-
-    /// Like [`txn`](Client::txn), for JSON text that is sent unchanged.
-    #[doc(hidden)]
-    pub async fn txn_text(&self, text: impl Into<Bytes>) -> Result<Value, ClientError> {
-        self.fetch(&self.writing(Method::POST, Target::new("/v1/txn"), text)).await
-    }
-
     /// Builds a write of keys with this client's fence.
     pub(super) fn writing(&self, method: Method, mut target: Target, body: impl Into<Bytes>) -> ClientRequest {
         if let Some((name, token)) = &self.fence {
@@ -285,23 +270,6 @@ impl Client {
         }
         ClientRequest::read(target)
     }
-}
-
-/// Builds a put operation for a transaction.
-#[must_use]
-pub fn put_operation(key: &[u8], value: &[u8]) -> Value {
-    let mut put = serde_json::json!({});
-    v1::set_bytes(&mut put, "key", key);
-    v1::set_bytes(&mut put, "value", value);
-    serde_json::json!({"put": put})
-}
-
-/// Builds a delete operation for a transaction.
-#[must_use]
-pub fn delete_operation(key: &[u8]) -> Value {
-    let mut delete = serde_json::json!({});
-    v1::set_bytes(&mut delete, "key", key);
-    serde_json::json!({"delete": delete})
 }
 
 /// Rejects an empty key, because its path would address the entire key space.

@@ -123,7 +123,7 @@ pub use error::{ClientError, Outcome, Problem};
 pub use history::HistoryOptions;
 pub use kept_lease::KeptLease;
 pub use key::Key;
-pub use kv::{Condition, GetOptions, ListOptions, Put, PutOptions, Range, delete_operation, put_operation};
+pub use kv::{Condition, GetOptions, ListOptions, Put, PutOptions, Range};
 pub use local_copy::LocalCopy;
 pub use lock::{Lock, LockError, Observer};
 pub use scan::Scan;
@@ -134,8 +134,8 @@ pub use wait::Waited;
 
 pub use crate::v1::status::{Health, Impairment, RaftRole, Shortage, Status, StoreStatus};
 pub use crate::v1::{
-    Changes, Deleted, KeyValue, Leader, Lease, LeaseDetail, Member, MemberDetail, Members, Membership, NewMember, NewToken, Page,
-    PastChange, Role, Token, User,
+    Access, AuthStatus, Changes, Compacted, Deleted, KeyValue, Leader, Lease, LeaseDetail, Member, MemberDetail, Membership, NewMember,
+    NewToken, Page, PastChange, Permission, PermissionCheck, Role, StoreHash, Token, UpdateMember, User,
 };
 
 use connection::Connections;

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::kept_lease::KeptLease;
 use super::watch::WatchOptions;
-use super::{Client, ClientError, Condition, KeyValue, ListOptions, LocalCopy, PutOptions, Range};
+use super::{Client, ClientError, Compare, CompareOp, Condition, KeyValue, ListOptions, LocalCopy, Op, PutOptions, Range, Txn};
 use crate::v1::lock_of_entry;
 
 /// Delay before a failed read is retried.
@@ -183,19 +183,13 @@ impl Lock {
     /// # Errors
     /// See [`LockError`].
     pub async fn proclaim(&self, value: &[u8]) -> Result<(), LockError> {
-        let mut put = super::put_operation(&self.key, value);
-        put["put"]["lease"] = self.lease().to_string().into();
-        let mut exists = serde_json::json!({"target": "create_revision", "op": "=", "value": self.token});
-        crate::v1::set_bytes(&mut exists, "key", &self.key);
-        // A key that has lost its lease must not return to the head of the queue.
-        let mut is_attached = serde_json::json!({"target": "lease", "op": "=", "value": self.lease().to_string()});
-        crate::v1::set_bytes(&mut is_attached, "key", &self.key);
-        let result = self
-            .client
-            .txn(&serde_json::json!({"compare": [exists, is_attached], "then": [put]}))
-            .await;
-        match result {
-            Ok(result) if result["succeeded"] == true => Ok(()),
+        let txn = Txn::new()
+            .when(Compare::create_revision(&self.key, CompareOp::Equal, self.token))
+            // A key that has lost its lease must not return to the head of the queue.
+            .when(Compare::lease(&self.key, CompareOp::Equal, self.lease()))
+            .then(Op::put(&self.key, value).with_lease(self.lease()));
+        match self.client.transact(&txn).await {
+            Ok(result) if result.succeeded => Ok(()),
             Err(error) if !error.is_not_met() => Err(error.into()),
             Ok(_) | Err(_) => Err(self.deleted()),
         }

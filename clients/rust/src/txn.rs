@@ -1,12 +1,17 @@
 //! Typed transactions.
 
-use http::Method;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+mod body;
 
+use bytes::Bytes;
+use http::Method;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde::ser::SerializeMap;
+
+use self::body::{Body, Comparison, Kind, Operand, Operation, Options};
 use super::encode::Target;
-use super::{Client, ClientError, ListOptions, Range};
-use crate::v1::{KeyValue, set_bytes};
+use super::{Client, ClientError, ListOptions, Range, json};
+use crate::v1::{KeyValue, write_bytes};
 
 impl Client {
     /// Executes a transaction atomically. A false comparison is a result, not an error.
@@ -14,8 +19,13 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn transact(&self, txn: &Txn) -> Result<TxnResponse, ClientError> {
-        let body = super::json::to_bytes(&txn.to_wire()?)?;
-        self.fetch(&self.writing(Method::POST, Target::new("/v1/txn"), body)).await
+        self.transact_text(txn.encode()?).await
+    }
+
+    /// Like [`transact`](Client::transact), for JSON text that is sent unchanged.
+    #[doc(hidden)]
+    pub async fn transact_text<T: DeserializeOwned>(&self, text: impl Into<Bytes>) -> Result<T, ClientError> {
+        self.fetch(&self.writing(Method::POST, Target::new("/v1/txn"), text)).await
     }
 }
 
@@ -38,11 +48,7 @@ impl Client {
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[must_use]
-pub struct Txn {
-    compare: Vec<Compare>,
-    then: Vec<Op>,
-    or_else: Vec<Op>,
-}
+pub struct Txn(Body);
 
 impl Txn {
     /// Creates a transaction without comparisons and operations.
@@ -52,46 +58,27 @@ impl Txn {
 
     /// Adds a comparison.
     pub fn when(mut self, compare: Compare) -> Txn {
-        self.compare.push(compare);
+        self.0.compare.push(compare.0);
         self
     }
 
     /// Adds an operation that runs if all comparisons are true.
     pub fn then(mut self, op: Op) -> Txn {
-        self.then.push(op);
+        self.0.then.push(op.0);
         self
     }
 
     /// Adds an operation that runs if a comparison is false.
     pub fn or_else(mut self, op: Op) -> Txn {
-        self.or_else.push(op);
+        self.0.or_else.push(op.0);
         self
     }
 
-    fn to_wire(&self) -> Result<TxnWire<'_>, ClientError> {
-        Ok(TxnWire {
-            compare: self.compare.iter().map(|compare| &compare.0).collect(),
-            then: self.then.iter().map(Op::to_wire).collect::<Result<_, _>>()?,
-            or_else: self.or_else.iter().map(Op::to_wire).collect::<Result<_, _>>()?,
-        })
+    /// Returns the body of the request, for a caller that needs its size or sends it repeatedly.
+    #[doc(hidden)]
+    pub fn encode(&self) -> Result<Bytes, ClientError> {
+        json::to_bytes(&self.0)
     }
-}
-
-#[derive(Serialize)]
-struct TxnWire<'a> {
-    compare: Vec<&'a Value>,
-    then: Vec<OpWire<'a>>,
-    #[serde(rename = "else")]
-    or_else: Vec<OpWire<'a>>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "lowercase")]
-enum OpWire<'a> {
-    Put(&'a Value),
-    Get(&'a Value),
-    Delete(&'a Value),
-    Txn(TxnWire<'a>),
 }
 
 /// One key or a key range. Strings, byte strings and [`Range`] convert to this type.
@@ -116,18 +103,17 @@ impl From<Range> for Keys {
 }
 
 impl Keys {
-    fn to_json(&self) -> Value {
-        let mut fields = json!({});
+    /// Writes the fields that select these keys.
+    pub(crate) fn write<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
         match self {
-            Keys::One(key) => set_bytes(&mut fields, "key", key),
-            Keys::Range(Range::Prefix(prefix)) => set_bytes(&mut fields, "prefix", prefix),
+            Keys::One(key) => write_bytes(map, "key", "key_base64", key),
+            Keys::Range(Range::Prefix(prefix)) => write_bytes(map, "prefix", "prefix_base64", prefix),
             Keys::Range(Range::Between { start, end }) => {
                 // No key is empty, so an empty start is unbounded.
-                set_bytes(&mut fields, "start", start.as_deref().unwrap_or_default());
-                end.iter().for_each(|end| set_bytes(&mut fields, "end", end));
+                write_bytes(map, "start", "start_base64", start.as_deref().unwrap_or_default())?;
+                end.iter().try_for_each(|end| write_bytes(map, "end", "end_base64", end))
             }
         }
-        fields
     }
 }
 
@@ -147,138 +133,100 @@ pub enum CompareOp {
 /// A comparison. For a range, it must be true for each key. The numbers of a missing key are 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
-pub struct Compare(Value);
+pub struct Compare(Comparison);
 
 impl Compare {
     /// Compares the value in byte order. Each relation is false for a missing key.
     pub fn value(keys: impl Into<Keys>, op: CompareOp, value: impl AsRef<[u8]>) -> Compare {
-        let mut fields = Compare::fields(&keys.into(), "value", op);
-        set_bytes(&mut fields, "value", value.as_ref());
-        Compare(fields)
+        let (keys, operand) = (keys.into(), Operand::Value(value.as_ref().to_vec()));
+        Compare(Comparison { keys, op, operand })
     }
 
     /// Compares the number of writes since the key was created.
     pub fn version(keys: impl Into<Keys>, op: CompareOp, version: u64) -> Compare {
-        Compare::number(&keys.into(), "version", op, version)
+        Compare::number(keys.into(), "version", op, version)
     }
 
     /// Compares the revision that created the key.
     pub fn create_revision(keys: impl Into<Keys>, op: CompareOp, revision: u64) -> Compare {
-        Compare::number(&keys.into(), "create_revision", op, revision)
+        Compare::number(keys.into(), "create_revision", op, revision)
     }
 
     /// Compares the revision that last modified the key.
     pub fn mod_revision(keys: impl Into<Keys>, op: CompareOp, revision: u64) -> Compare {
-        Compare::number(&keys.into(), "mod_revision", op, revision)
+        Compare::number(keys.into(), "mod_revision", op, revision)
     }
 
     /// Compares the ID of the key's lease, which is 0 without a lease.
     pub fn lease(keys: impl Into<Keys>, op: CompareOp, lease: u64) -> Compare {
-        Compare::number(&keys.into(), "lease", op, lease)
+        Compare::number(keys.into(), "lease", op, lease)
     }
 
-    fn number(keys: &Keys, target: &str, op: CompareOp, number: u64) -> Compare {
-        let mut fields = Compare::fields(keys, target, op);
-        fields["value"] = number.into();
-        Compare(fields)
-    }
-
-    fn fields(keys: &Keys, target: &str, op: CompareOp) -> Value {
-        let mut fields = keys.to_json();
-        fields["target"] = target.into();
-        fields["op"] = Value::from(match op {
-            CompareOp::Equal => "=",
-            CompareOp::NotEqual => "!=",
-            CompareOp::Less => "<",
-            CompareOp::Greater => ">",
-        });
-        fields
+    fn number(keys: Keys, target: &'static str, op: CompareOp, number: u64) -> Compare {
+        let operand = Operand::Number { target, number };
+        Compare(Comparison { keys, op, operand })
     }
 }
 
 /// An operation of a transaction. An option that does not apply to the operation fails the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
-pub struct Op {
-    kind: Kind,
-    /// The JSON object with the keys and options.
-    fields: Value,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Kind {
-    Put,
-    Get,
-    Delete,
-    Txn(Txn),
-}
+pub struct Op(Operation);
 
 impl Op {
     /// Sets a key.
     pub fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Op {
-        let mut op = Op::new(Kind::Put, Keys::from(key).to_json());
-        set_bytes(&mut op.fields, "value", value.as_ref());
-        op
+        Op::put_shared(Bytes::copy_from_slice(key.as_ref()), Bytes::copy_from_slice(value.as_ref()))
+    }
+
+    /// Like [`put`](Op::put), without a copy of the value.
+    #[doc(hidden)]
+    pub fn put_shared(key: Bytes, value: Bytes) -> Op {
+        Op::new(Kind::Put { key, value })
     }
 
     /// Reads a key, or the first 1,000 keys of a range.
     pub fn get(keys: impl Into<Keys>) -> Op {
-        Op::new(Kind::Get, keys.into().to_json())
+        Op::new(Kind::Get(keys.into()))
     }
 
     /// Reads one page of a range. A transaction has no cursor, so [`ListOptions::after`] must be `None`.
     pub fn list(range: Range, options: &ListOptions) -> Op {
-        Op::get(range)
-            .with("limit", options.limit)
-            .with("after", options.after.clone())
-            .with("revision", options.revision)
-            .with("keys_only", options.keys_only.then_some(true))
-            .with("count_only", options.count_only.then_some(true))
-            .with("order", options.descending.then_some("desc"))
+        let (kind, options) = (Kind::Get(range.into()), Options::of_list(options));
+        Op(Operation { kind, options })
     }
 
     /// Deletes a key or a range.
     pub fn delete(keys: impl Into<Keys>) -> Op {
-        Op::new(Kind::Delete, keys.into().to_json())
+        Op::new(Kind::Delete(keys.into()))
     }
 
     /// Runs a nested transaction. Its comparisons use the state before the outer transaction.
     pub fn txn(txn: Txn) -> Op {
-        Op::new(Kind::Txn(txn), json!({}))
+        Op::new(Kind::Txn(txn.0))
     }
 
     /// Attaches the key of a put to a lease.
-    pub fn with_lease(self, lease: u64) -> Op {
-        self.with("lease", Some(lease))
-    }
-
-    /// Returns the previous values of a put or delete.
-    pub fn with_prev(self) -> Op {
-        self.with("prev", Some(true))
-    }
-
-    fn new(kind: Kind, fields: Value) -> Op {
-        Op { kind, fields }
-    }
-
-    fn with(mut self, name: &str, value: Option<impl Into<Value>>) -> Op {
-        if let Some(value) = value {
-            self.fields[name] = value.into();
-        }
+    pub fn with_lease(mut self, lease: u64) -> Op {
+        self.0.options.lease = Some(lease);
         self
     }
 
-    fn to_wire(&self) -> Result<OpWire<'_>, ClientError> {
-        Ok(match &self.kind {
-            Kind::Put => OpWire::Put(&self.fields),
-            Kind::Get => OpWire::Get(&self.fields),
-            Kind::Delete => OpWire::Delete(&self.fields),
-            Kind::Txn(txn) if self.fields == json!({}) => OpWire::Txn(txn.to_wire()?),
-            Kind::Txn(_) => {
-                let message = "a nested transaction has no options: call `with_lease` and `with_prev` on its operations";
-                return Err(ClientError::Invalid(message.to_owned()));
-            }
-        })
+    /// Returns the previous values of a put or delete.
+    pub fn with_prev(mut self) -> Op {
+        self.0.options.prev = true;
+        self
+    }
+
+    /// Makes a get read at a past revision.
+    pub fn with_revision(mut self, revision: u64) -> Op {
+        self.0.options.revision = Some(revision);
+        self
+    }
+
+    fn new(kind: Kind) -> Op {
+        let options = Options::default();
+        Op(Operation { kind, options })
     }
 }
 

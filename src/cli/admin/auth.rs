@@ -4,18 +4,16 @@ use std::cell::Cell;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
-use metcd_client::v1::{self, set_bytes};
-use metcd_client::{Client, ClientError, NewToken, Role, Token, User};
+use metcd_client::{AuthStatus, Client, ClientError, Keys, NewToken, Permission, PermissionCheck, Range, Role, Token, User};
 use metcd_core::state::command::KeySpan;
 use serde_json::{Value, json};
 
 use super::password;
-use crate::cli::client::args::{Keys, PrefixFlag, bytes, duration, prefix_flag, warn_of_wildcard};
+use crate::cli::client::args::{self, PrefixFlag, bytes, duration, prefix_flag, warn_of_wildcard};
 use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{self, Format, argument, hint, warn};
+use crate::cli::io::verbatim::Verbatim;
 use crate::cli::keys::consent;
 use crate::cli::{CliError, print};
 
@@ -183,7 +181,7 @@ pub(crate) enum TokenCommand {
     },
 }
 
-/// [`v1::Access`] as an argument. The client crate does not depend on clap.
+/// [`metcd_client::Access`] as an argument. The client crate does not depend on clap.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub(crate) enum Access {
     /// Get, list and watch.
@@ -194,15 +192,13 @@ pub(crate) enum Access {
     Readwrite,
 }
 
-/// Returns the JSON permission for `keys`.
-fn permission(access: Access, mut keys: Value) -> Value {
+fn permission(access: Access, keys: Keys) -> Permission {
     let access = match access {
-        Access::Read => v1::Access::Read,
-        Access::Write => v1::Access::Write,
-        Access::Readwrite => v1::Access::Readwrite,
+        Access::Read => metcd_client::Access::Read,
+        Access::Write => metcd_client::Access::Write,
+        Access::Readwrite => metcd_client::Access::Readwrite,
     };
-    keys["access"] = json!(access);
-    keys
+    Permission::new(access, keys)
 }
 
 /// The key or prefix of a permission.
@@ -218,31 +214,23 @@ impl KeysArgs {
     /// Warns if a grant covers fewer keys than it appears to.
     fn warn_of_intended_prefix(&self) {
         match self.prefix.or_key(self.key.as_ref()) {
-            Ok(Keys::One(key)) if bytes(key).ends_with(b"/") => {
+            Ok(args::Keys::One(key)) if bytes(key).ends_with(b"/") => {
                 let (key, flag) = (argument(bytes(key)), prefix_flag(bytes(key)));
                 warn(&format!(
                     "warning: {key} is a single key: to select all keys with this prefix, use {flag}"
                 ));
             }
-            Ok(Keys::One(typed) | Keys::Prefix(typed)) => warn_of_wildcard(bytes(typed)),
+            Ok(args::Keys::One(typed) | args::Keys::Prefix(typed)) => warn_of_wildcard(bytes(typed)),
             Err(_) => {}
         }
     }
 
-    /// Returns `key` or `prefix`, and the argument.
-    fn selection(&self) -> Result<(&'static str, &[u8]), CliError> {
+    /// Returns the selected keys, and the argument.
+    fn selection(&self) -> Result<(Keys, &[u8]), CliError> {
         Ok(match self.prefix.or_key(self.key.as_ref())? {
-            Keys::One(key) => ("key", crate::cli::client::args::key(key)?),
-            Keys::Prefix(prefix) => ("prefix", bytes(prefix)),
+            args::Keys::One(key) => (args::key(key)?.into(), bytes(key)),
+            args::Keys::Prefix(prefix) => (Range::prefix(bytes(prefix)).into(), bytes(prefix)),
         })
-    }
-
-    /// Returns the JSON fields that identify the keys in a permission.
-    fn describe(&self) -> Result<Value, CliError> {
-        let (name, bytes) = self.selection()?;
-        let mut keys = json!({});
-        set_bytes(&mut keys, name, bytes);
-        Ok(keys)
     }
 }
 
@@ -258,27 +246,27 @@ pub(crate) async fn auth(session: &Session, command: &AuthCommand) -> Result<(),
             )
         }
         AuthCommand::Status => {
-            let status = session.client.auth_status().await?;
-            let text = if status["enabled"] == true {
+            let status = session.client.auth_status_as::<Verbatim<AuthStatus>>().await?;
+            let text = if status.typed.enabled {
                 "authentication is enabled"
             } else {
                 "authentication is disabled"
             };
-            say(session, text, &status)
+            say(session, text, &status.json)
         }
-        AuthCommand::Check { access, keys, user } => check(session, user.as_deref(), &permission(*access, keys.describe()?)).await,
+        AuthCommand::Check { access, keys, user } => check(session, user.as_deref(), &permission(*access, keys.selection()?.0)).await,
     }
 }
 
-async fn check(session: &Session, user: Option<&str>, permission: &Value) -> Result<(), CliError> {
-    let response = session.client.check_permission(user, permission).await?;
-    if response["allowed"] == true {
-        return say(session, "allowed", &response);
+async fn check(session: &Session, user: Option<&str>, permission: &Permission) -> Result<(), CliError> {
+    let response: Verbatim<PermissionCheck> = session.client.check_permission_as(user, permission).await?;
+    if response.typed.allowed {
+        return say(session, "allowed", &response.json);
     }
     if let Format::Json = session.format {
         output::json(&response)?;
     }
-    let missing: Vec<String> = response["missing"].as_array().into_iter().flatten().map(in_words).collect();
+    let missing: Vec<String> = response.typed.missing.iter().map(in_words).collect();
     let who = user.map_or_else(|| "you have".to_owned(), |user| format!("{user} has"));
     Err(CliError::NotMet(format!(
         "not allowed: {who} no permission to {}",
@@ -289,7 +277,7 @@ async fn check(session: &Session, user: Option<&str>, permission: &Value) -> Res
 /// Creates the user `root` with a token, then enables authentication.
 async fn enable(session: &Session) -> Result<(), CliError> {
     let client = &session.client;
-    if client.auth_status().await?["enabled"] == true {
+    if client.auth_status().await?.enabled {
         return Err(CliError::Failed(format!(
             "authentication is already enabled: use `{} token new root` to create another token",
             advice::metcd()
@@ -365,31 +353,27 @@ pub(crate) async fn role(session: &Session, command: &RoleCommand) -> Result<(),
             added.ok_or_else(|| CliError::NotMet(format!("role {name} already exists")))?
         }
         RoleCommand::Grant { name, access, keys, yes } => {
-            let (_, typed) = keys.selection()?;
+            let (selected, typed) = keys.selection()?;
             consent::confirm_prefix(typed, *yes, "grants access to all keys")?;
             keys.warn_of_intended_prefix();
-            let keys = keys.describe()?;
-            let granted = permission(*access, keys.clone());
+            let granted = permission(*access, selected);
             client
                 .edit_permissions_of(name, |permissions| {
-                    permissions.retain(|permission| !is_about(permission, &keys));
+                    permissions.retain(|permission| !is_about(permission, &granted.keys));
                     permissions.push(granted.clone());
                 })
                 .await?
         }
         RoleCommand::Revoke { name, keys, yes } => {
-            let (_, typed) = keys.selection()?;
+            let (keys, typed) = keys.selection()?;
             consent::confirm_prefix(typed, *yes, "revokes the access to all keys")?;
-            let keys = keys.describe()?;
             let existing = client.roles().await?;
-            let has_permission_for = |keys: &Value| {
+            let has_permission_for = |keys: &Keys| {
                 let own = existing.iter().filter(|role| role.name == *name);
                 own.flat_map(|role| &role.permissions).any(|permission| is_about(permission, keys))
             };
             if !has_permission_for(&keys) {
-                let mut as_prefix = json!({});
-                set_bytes(&mut as_prefix, "prefix", typed);
-                let remedy = match has_permission_for(&as_prefix) {
+                let remedy = match has_permission_for(&Range::prefix(typed).into()) {
                     true => format!("use {} instead", prefix_flag(typed)),
                     false => format!("see `{} role list`", advice::metcd()),
                 };
@@ -410,28 +394,18 @@ pub(crate) async fn role(session: &Session, command: &RoleCommand) -> Result<(),
 }
 
 /// Returns whether the permission applies to exactly these keys, in any spelling.
-fn is_about(permission: &Value, keys: &Value) -> bool {
-    span_of(permission).has_same_keys(&span_of(keys))
+fn is_about(permission: &Permission, keys: &Keys) -> bool {
+    span_of(&permission.keys).has_same_keys(&span_of(keys))
 }
 
-fn span_of(permission: &Value) -> KeySpan {
-    if let Some(key) = bytes_in(permission, "key") {
-        return KeySpan::single(&key);
-    }
-    if let Some(prefix) = bytes_in(permission, "prefix") {
-        return KeySpan::prefix(&prefix);
-    }
-    KeySpan {
-        start: bytes_in(permission, "start").unwrap_or_default().into(),
-        end: bytes_in(permission, "end").map(Into::into),
-    }
-}
-
-/// Returns the field `name` or `name_base64`.
-fn bytes_in(permission: &Value, name: &str) -> Option<Vec<u8>> {
-    match permission[name].as_str() {
-        Some(text) => Some(text.into()),
-        None => STANDARD.decode(permission[format!("{name}_base64")].as_str()?).ok(),
+fn span_of(keys: &Keys) -> KeySpan {
+    match keys {
+        Keys::One(key) => KeySpan::single(key),
+        Keys::Range(Range::Prefix(prefix)) => KeySpan::prefix(prefix),
+        Keys::Range(Range::Between { start, end }) => KeySpan {
+            start: start.clone().unwrap_or_default().into(),
+            end: end.clone().map(Into::into),
+        },
     }
 }
 
@@ -446,15 +420,14 @@ fn roles(session: &Session, roles: &[Role]) -> Result<(), CliError> {
 }
 
 /// Formats a permission, such as `read key a` or `write prefix a/`.
-fn in_words(permission: &Value) -> String {
-    let field = |name: &str| bytes_in(permission, name).map(|bytes| argument(&bytes));
-    let access = permission["access"].as_str().unwrap_or_default();
-    let keys = match (field("key"), field("prefix")) {
-        (Some(key), _) => format!("key {key}"),
-        (None, Some(prefix)) => format!("prefix {prefix}"),
-        (None, None) => format!("range {}..{}", field("start").unwrap_or_default(), field("end").unwrap_or_default()),
+fn in_words(permission: &Permission) -> String {
+    let bound = |bound: &Option<Vec<u8>>| bound.as_deref().map(argument).unwrap_or_default();
+    let keys = match &permission.keys {
+        Keys::One(key) => format!("key {}", argument(key)),
+        Keys::Range(Range::Prefix(prefix)) => format!("prefix {}", argument(prefix)),
+        Keys::Range(Range::Between { start, end }) => format!("range {}..{}", bound(start), bound(end)),
     };
-    format!("{access} {keys}")
+    format!("{} {keys}", permission.access.name())
 }
 
 pub(crate) async fn token(session: &Session, command: &TokenCommand) -> Result<(), CliError> {

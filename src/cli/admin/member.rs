@@ -1,8 +1,9 @@
 //! `member …` and `leader …`.
 
 use clap::{Args, Subcommand};
-use metcd_client::v1::{AddedMember, Membership, UpdateMember};
-use metcd_client::{ClientError, Leader, Member, NewMember, peer_spelled_out, spelled_out};
+use metcd_client::v1::AddedMember;
+use metcd_client::{ClientError, Leader, Member, MemberDetail, Membership, NewMember, UpdateMember, peer_spelled_out, spelled_out};
+use serde_json::{Value, json};
 
 use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{self, Format, Table};
@@ -174,23 +175,22 @@ pub(crate) async fn run(session: &Session, command: &MemberCommand) -> Result<()
         }
         MemberCommand::Remove(args) => {
             client.remove_member(args.id, args.force).await.map_err(change_failed)?;
-            let json = serde_json::json!({"id": args.id, "removed": true});
+            let json = json!({"id": args.id, "removed": true});
             let line = format!("member {} removed", args.id);
             session.show(&json, &line, [("ID", &args.id), ("REMOVED", &true)])
         }
         MemberCommand::Promote { id } => show(session, "promoted", &client.promote_member(*id).await.map_err(change_failed)?),
         MemberCommand::Update(args) => {
-            let update = UpdateMember {
-                peer_url: args.peer_url.as_deref().map(peer_url),
-                client_url: args.described.client_url.as_deref().map(client_url),
-                name: args.described.name.clone(),
-            };
+            let mut update = UpdateMember::default();
+            update.peer_url = args.peer_url.as_deref().map(peer_url);
+            update.client_url = args.described.client_url.as_deref().map(client_url);
+            update.name.clone_from(&args.described.name);
             if update == UpdateMember::default() {
                 return Err(CliError::usage(
                     "nothing to update: specify at least one of --peer-url, --client-url and --name",
                 ));
             }
-            let updated = client.update_member(args.id, &serde_json::json!(update)).await;
+            let updated = client.update_member(args.id, &update).await;
             show(session, "updated", &updated.map_err(change_failed)?)
         }
         MemberCommand::Replace(args) => {
@@ -233,23 +233,23 @@ fn show(session: &Session, what: &str, member: &Member) -> Result<(), CliError> 
 fn list(session: &Session, members: &Membership) -> Result<(), CliError> {
     match session.format {
         Format::Json => {
-            let mut json = serde_json::json!(members);
-            // An unknown health is omitted, as in the output of the other commands.
-            for member in json["members"]
-                .as_array_mut()
-                .into_iter()
-                .flatten()
-                .filter_map(serde_json::Value::as_object_mut)
-            {
-                member.retain(|_, value| !value.is_null());
-            }
-            output::json(&json)
+            let listed = Vec::from_iter(members.members.iter().map(without_unknowns));
+            output::json(&json!({"cluster_id": members.cluster_id, "leader": members.leader, "members": listed}))
         }
         Format::Plain | Format::Table => {
             let rows = members.members.iter().map(|member| (member.clone().into(), member.witness));
             table(members.leader, rows)
         }
     }
+}
+
+/// Omits an unknown health, as in the output of the other commands.
+fn without_unknowns(member: &MemberDetail) -> Value {
+    let mut json = json!(member);
+    if let Value::Object(fields) = &mut json {
+        fields.retain(|_, value| !value.is_null());
+    }
+    json
 }
 
 /// Prints members. The flag marks a witness.

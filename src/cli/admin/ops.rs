@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::future::join_all;
 use metcd_client::v1::usage::Usage;
-use metcd_client::{Client, ClientError, Health, Impairment, MemberDetail, Shortage, Status};
+use metcd_client::{Client, ClientError, Compacted, Health, Impairment, MemberDetail, Shortage, Status, StoreHash};
 use metcd_core::resources::StoreWarning;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::quorum::{self, Observed, Verdict};
 use crate::cli::CliError;
 use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{self, Format, Table, age, size};
+use crate::cli::io::verbatim::Verbatim;
 
 /// Default time after which a member is shown as unreachable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -428,8 +428,8 @@ fn is_elsewhere(member: &MemberDetail, urls: &[String]) -> bool {
 async fn query_status(client: &Client, urls: Vec<String>, timeout: Duration) -> Result<Vec<MemberRow>, CliError> {
     let looks = urls.into_iter().map(|url| async move {
         let client = client.with_discovered_endpoint(&url)?.with_timeout(timeout);
-        let (status, json) = match client.status().await {
-            Ok(json) => (parse::<Status>(&json), json),
+        let (status, json) = match client.member_status_as::<Verbatim<Status>>().await {
+            Ok(Verbatim { typed, json }) => (Ok(typed), json),
             Err(error) => (Err(error), Value::Null),
         };
         let is_witness = status.as_ref().is_ok_and(|status| status.witness);
@@ -443,10 +443,6 @@ async fn query_status(client: &Client, urls: Vec<String>, timeout: Duration) -> 
         })
     });
     join_all(looks).await.into_iter().collect()
-}
-
-fn parse<'a, T: Deserialize<'a>>(response: &'a Value) -> Result<T, ClientError> {
-    T::deserialize(response).map_err(|error| ClientError::Protocol(error.to_string()))
 }
 
 fn table(seen: &[MemberRow]) -> Result<(), CliError> {
@@ -549,13 +545,23 @@ fn problem(status: &Status) -> String {
 }
 
 pub(crate) async fn health(session: &Session, args: &HealthArgs) -> Result<(), CliError> {
-    let (word, health) = match args {
-        HealthArgs { live: true, .. } => ("live", session.client.live().await.map(|()| json!({"live": true}))?),
-        HealthArgs { ready: true, .. } => ("ready", session.client.ready().await.map(|()| json!({"ready": true}))?),
-        HealthArgs { .. } => ("healthy", session.client.health().await?),
+    let (word, json, health) = match args {
+        HealthArgs { live: true, .. } => (
+            "live",
+            session.client.live().await.map(|()| json!({"live": true}))?,
+            Health::default(),
+        ),
+        HealthArgs { ready: true, .. } => (
+            "ready",
+            session.client.ready().await.map(|()| json!({"ready": true}))?,
+            Health::default(),
+        ),
+        HealthArgs { .. } => {
+            let Verbatim { typed, json } = session.client.member_health_as().await?;
+            ("healthy", json, typed)
+        }
     };
-    session.show(&health, word, [("HEALTH", &word)])?;
-    let health: Health = parse(&health)?;
+    session.show(&json, word, [("HEALTH", &word)])?;
     for limit in &health.exhausted_limits {
         output::warn(&format!("warning: {}", limit.detail));
     }
@@ -571,24 +577,22 @@ pub(crate) async fn compact(session: &Session, args: &CompactArgs) -> Result<(),
         Some(revision) => revision,
         None => session.revision().await?,
     };
-    let (response, already) = match session.client.compact(revision).await {
-        Ok(response) => (response, ""),
+    let (json, compacted, already) = match session.client.compact_as::<Verbatim<Compacted>>(revision).await {
+        Ok(Verbatim { typed, json }) => (json, typed.compacted_revision, ""),
         // The history is already compacted, which is the requested result.
         Err(error) if error.code() == Some("compacted") => {
-            let known = error.problem().and_then(|problem| problem.compacted_revision);
-            (json!({"compacted_revision": known.unwrap_or(revision)}), " already")
+            let compacted = error.problem().and_then(|problem| problem.compacted_revision).unwrap_or(revision);
+            (json!({"compacted_revision": compacted}), compacted, " already")
         }
         Err(error) => return Err(error.into()),
     };
-    let compacted = response.get("compacted_revision").and_then(Value::as_u64).unwrap_or(revision);
     let line = format!("compacted to revision {compacted}{already}");
-    session.show(&response, &line, [("COMPACTED REVISION", &compacted)])
+    session.show(&json, &line, [("COMPACTED REVISION", &compacted)])
 }
 
 pub(crate) async fn hash(session: &Session, args: &HashArgs) -> Result<(), CliError> {
-    let response = session.client.hash(args.revision).await?;
-    let hash = response.get("hash").and_then(Value::as_str).unwrap_or("-");
-    let revision = response.get("revision").and_then(Value::as_u64).unwrap_or(0);
+    let response: Verbatim<StoreHash> = session.client.hash_as(args.revision).await?;
+    let StoreHash { revision, hash, .. } = &response.typed;
     let line = format!("{hash} revision {revision}");
-    session.show(&response, &line, [("REVISION", &revision), ("HASH", &hash)])
+    session.show(&response, &line, [("REVISION", revision), ("HASH", hash)])
 }

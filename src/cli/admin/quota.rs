@@ -6,7 +6,8 @@ use clap::{Args, Subcommand};
 use metcd_client::text::units::parse_size;
 use metcd_client::v1::set_bytes;
 use metcd_client::v1::usage::Name;
-use serde_json::json;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::cli::CliError;
 use crate::cli::client::Session;
@@ -86,10 +87,24 @@ pub(crate) async fn run(session: &Session, command: &QuotaCommand) -> Result<(),
     }
 }
 
+/// The JSON output for a changed quota.
+#[derive(Serialize)]
+struct Changed {
+    /// `prefix` or `prefix_base64`.
+    #[serde(flatten)]
+    prefix: Value,
+    per_child: bool,
+    max_bytes: Option<u64>,
+}
+
 fn show(session: &Session, name: &QuotaName, max_bytes: Option<u64>) -> Result<(), CliError> {
-    let mut json = json!({});
-    set_bytes(&mut json, "prefix", bytes(&name.prefix));
-    (json["per_child"], json["max_bytes"]) = (name.per_child.into(), max_bytes.into());
+    let (mut prefix, per_child) = (json!({}), name.per_child);
+    set_bytes(&mut prefix, "prefix", bytes(&name.prefix));
+    let json = Changed {
+        prefix,
+        per_child,
+        max_bytes,
+    };
     let (prefix, scope) = (session.key_as_typed(bytes(&name.prefix)), scope(name.per_child));
     let limit = max_bytes.map_or_else(|| "removed".to_owned(), size);
     let line = format!("quota of {prefix} ({scope}): {limit}");

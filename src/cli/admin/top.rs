@@ -8,6 +8,7 @@ use clap::{Args, ValueEnum};
 use futures_util::future::join_all;
 use metcd_client::ClientError;
 use metcd_client::v1::usage::{Load, Name, Top, TopEntry, UsageQuery};
+use serde::Serialize;
 
 use super::du::Grouping;
 use super::ops;
@@ -55,6 +56,17 @@ enum Column {
     Reads,
 }
 
+/// The JSON output.
+#[derive(Serialize)]
+struct Report<'a> {
+    #[serde(flatten)]
+    top: &'a Top,
+    members: usize,
+    /// The members that have not responded.
+    missing: Vec<&'a String>,
+    more: bool,
+}
+
 pub(crate) async fn run(session: &Session, args: &TopArgs) -> Result<(), CliError> {
     let query = args
         .grouping
@@ -90,11 +102,12 @@ pub(crate) async fn run(session: &Session, args: &TopArgs) -> Result<(), CliErro
         entries.truncate(args.limit as usize);
     }
     if session.format == Format::Json {
-        let mut json = serde_json::json!(top);
-        json["members"] = tops.len().into();
-        json["missing"] = serde_json::json!(missing);
-        json["more"] = is_shortened.into();
-        return output::json(&json);
+        return output::json(&Report {
+            top: &top,
+            members: tops.len(),
+            missing,
+            more: is_shortened,
+        });
     }
     print_tables(&top, tops.len())?;
     if is_shortened {

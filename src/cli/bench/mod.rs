@@ -20,6 +20,7 @@ pub(crate) use args::BenchCommand;
 use metcd_client::Trust;
 use metcd_client::member_url::without_password;
 use metcd_client::socket_url::SocketUrl;
+use serde::Serialize;
 
 use self::args::{Choice, LoadArgs, WatchArgs};
 use self::keys::{Distribution, Zipf};
@@ -205,6 +206,16 @@ fn run_watch(args: &ClientArgs, watch: &WatchArgs) -> Result<(), CliError> {
     conclude(args, "watch", &title, &measured.tally, measured.took, measured.ended)
 }
 
+/// The JSON output.
+#[derive(Serialize)]
+struct Report<'a> {
+    #[serde(flatten)]
+    tally: serde_json::Value,
+    bench: &'a str,
+    endpoints: Vec<String>,
+    interrupted: bool,
+}
+
 /// Prints the report, even if the run was interrupted.
 fn conclude(
     args: &ClientArgs,
@@ -217,13 +228,12 @@ fn conclude(
     let seconds = took.as_secs_f64();
     let was_interrupted = matches!(ended, Err(CliError::Interrupted(_)));
     match args.format() {
-        Format::Json => {
-            let mut report = tally.to_json(seconds);
-            report["bench"] = name.into();
-            report["endpoints"] = args.endpoints()?.into();
-            report["interrupted"] = was_interrupted.into();
-            output::json(&report)?;
-        }
+        Format::Json => output::json(&Report {
+            tally: tally.to_json(seconds),
+            bench: name,
+            endpoints: args.endpoints()?,
+            interrupted: was_interrupted,
+        })?,
         Format::Plain => {
             print(&format!("{title}\n"))?;
             output::print_styled(&tally.to_text(seconds, bold))?;

@@ -153,11 +153,14 @@ impl Tally {
             .latencies
             .iter()
             .map(|(kind, histogram)| {
-                let mut of_kind = json!({"count": histogram.len(), "per_second": round(histogram.len() as f64 / seconds), "min": histogram.min(), "mean": round(histogram.mean())});
-                for (name, quantile) in QUANTILES {
-                    of_kind[name] = histogram.value_at_quantile(quantile).into();
-                }
-                (kind.name().to_owned(), of_kind)
+                let totals = [
+                    ("count", json!(histogram.len())),
+                    ("per_second", json!(round(histogram.len() as f64 / seconds))),
+                    ("min", json!(histogram.min())),
+                    ("mean", json!(round(histogram.mean()))),
+                ];
+                let quantiles = QUANTILES.map(|(name, quantile)| (name, json!(histogram.value_at_quantile(quantile))));
+                (kind.name().to_owned(), totals.into_iter().chain(quantiles).collect())
             })
             .collect();
         let mut report = json!({
@@ -169,8 +172,9 @@ impl Tally {
             "connection_failures": self.results,
             "latency_us": latencies,
         });
-        if let Some(Lateness { late, most, never_begun }) = self.lateness {
-            report["begun_late"] = json!({"count": late, "max_us": most.as_micros() as u64, "never_begun": never_begun});
+        if let (Value::Object(fields), Some(Lateness { late, most, never_begun })) = (&mut report, self.lateness) {
+            let lateness = json!({"count": late, "max_us": most.as_micros() as u64, "never_begun": never_begun});
+            fields.insert("begun_late".to_owned(), lateness);
         }
         report
     }

@@ -9,12 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use metcd_client::{Client, ClientError, Condition, KeyValue, Outcome, PutOptions};
+use metcd_client::{Client, ClientError, Compare, CompareOp, Condition, KeyValue, Op, Outcome, PutOptions, Txn, TxnResponse};
 use metcd_server::api::MAX_KEY_BYTES;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::compare::read_keys;
-use super::wire::{Comparison, Field, Operation, Txn, comparison};
 use crate::cli::client::Session;
 
 /// Keys per batch, below the default of `limits.max_txn_ops` with etcd's flags and before 0.9.0.
@@ -88,28 +87,26 @@ impl<T> Write<T> {
         if is_written { KeyResult::Written } else { KeyResult::Conflict }
     }
 
-    pub(super) fn comparison(&self) -> Option<Comparison<'_>> {
+    pub(super) fn comparison(&self) -> Option<Compare> {
         Some(has_revision(&self.key, self.expected_revision?))
     }
 
     /// Returns `None` if a transaction cannot express the change.
-    pub(super) fn operation(&self) -> Option<Operation<'_>> {
-        let key = Field::new("key", &self.key[..]);
+    pub(super) fn operation(&self) -> Option<Op> {
         match &self.change {
-            Change::Delete => Some(Operation::Delete(key)),
+            Change::Delete => Some(Op::delete(&self.key)),
             Change::Expiring { .. } => None,
-            Change::Put { value, lease } => Some(Operation::Put {
-                key,
-                value: Field::new("value", &value[..]),
-                lease: (*lease != 0).then(|| lease.to_string()),
-            }),
+            Change::Put { value, lease } => {
+                let put = Op::put_shared(self.key.clone(), value.clone());
+                Some(if *lease == 0 { put } else { put.with_lease(*lease) })
+            }
         }
     }
 }
 
 /// Returns the comparison of a key's `mod_revision`, which is 0 if the key does not exist.
-pub(in crate::cli) fn has_revision(key: &[u8], revision: u64) -> Comparison<'_> {
-    comparison(key, "mod_revision", "=", revision)
+pub(in crate::cli) fn has_revision(key: &[u8], revision: u64) -> Compare {
+    Compare::mod_revision(key, CompareOp::Equal, revision)
 }
 
 /// Writes of distinct keys, which can be applied in any order.
@@ -270,14 +267,14 @@ impl BatchWriter {
         if writes.len() >= self.rejected_keys.load(Ordering::Relaxed) || bytes >= self.rejected_bytes.load(Ordering::Relaxed) {
             return Ok(None);
         }
-        let text = Txn {
-            compare: &Vec::from_iter(writes.iter().filter_map(|write| write.comparison())),
-            then: Vec::from_iter(writes.iter().filter_map(|write| write.operation())),
-            ..Txn::default()
-        }
-        .text()?;
-        let error = match outlast_compaction(|| self.client.txn_text(text.clone())).await {
-            Ok(response) => return Ok(Some(response["succeeded"] == true)),
+        let guard = writes.iter().filter_map(|write| write.comparison()).fold(Txn::new(), Txn::when);
+        let text = writes
+            .iter()
+            .filter_map(|write| write.operation())
+            .fold(guard, Txn::then)
+            .encode()?;
+        let error = match outlast_compaction(|| self.client.transact_text::<TxnResponse>(text.clone())).await {
+            Ok(response) => return Ok(Some(response.succeeded)),
             Err(error) => error,
         };
         match error.code() {

@@ -2,10 +2,7 @@
 
 use std::cmp::Ordering;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use metcd_client::{ClientError, GetOptions, KeyValue, ListOptions, Op, OpResponse, Range, Scan, Txn};
-use serde_json::Value;
+use metcd_client::{Access, ClientError, GetOptions, KeyValue, Keys, ListOptions, Op, OpResponse, Permission, Range, Scan, Txn};
 
 use super::batch::{Change, Write};
 use super::guard::keys_between;
@@ -165,20 +162,18 @@ pub(in crate::cli) async fn read_keys(
 
 /// Returns the ranges that the user can read. They can overlap.
 pub(in crate::cli) async fn readable_ranges(session: &Session) -> Result<Vec<Range>, ClientError> {
-    Ok(session.client.own_permissions().await?.iter().filter_map(readable_range).collect())
+    Ok(session
+        .client
+        .own_permissions()
+        .await?
+        .into_iter()
+        .filter_map(readable_range)
+        .collect())
 }
 
-fn readable_range(permission: &Value) -> Option<Range> {
-    let field = |name: &str| match permission[name].as_str() {
-        Some(text) => Some(text.as_bytes().to_vec()),
-        None => STANDARD.decode(permission[format!("{name}_base64")].as_str()?).ok(),
-    };
-    (permission["access"] != "write").then(|| match (field("key"), field("prefix")) {
-        (Some(key), _) => keys_between(&key, &key),
-        (None, Some(prefix)) => Range::Prefix(prefix),
-        (None, None) => Range::Between {
-            start: field("start"),
-            end: field("end"),
-        },
+fn readable_range(permission: Permission) -> Option<Range> {
+    (permission.access != Access::Write).then(|| match permission.keys {
+        Keys::One(key) => keys_between(&key, &key),
+        Keys::Range(range) => range,
     })
 }

@@ -3,7 +3,7 @@
 //! A comparison of a range finds each put, but no deletion, because a missing key has no revision. No condition tests a count. The guard
 //! of a prefix therefore also compares each key that must remain.
 
-use metcd_client::{ClientError, KeyValue, Outcome, Range};
+use metcd_client::{ClientError, Compare, CompareOp, KeyValue, Op, Outcome, Range, Txn, TxnResponse};
 use metcd_core::state::command::KeySpan;
 use metcd_server::api::MAX_KEY_BYTES;
 use metcd_setup::config::{MAX_REQUEST_BYTES, MAX_TXN_OPS};
@@ -11,7 +11,6 @@ use metcd_setup::config::{MAX_REQUEST_BYTES, MAX_TXN_OPS};
 use super::batch::{Write, is_too_large};
 use super::show::Effect;
 use super::space::Shortfall;
-use super::wire::{Comparison, Field, Operation, Txn, comparison};
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::io::output::warn;
@@ -50,28 +49,23 @@ impl Excess {
 }
 
 /// Applies the writes if all comparisons are true.
-pub(in crate::cli) async fn apply(session: &Session, compare: &[Comparison<'_>], writes: &[Write<Effect>]) -> Result<Attempt, CliError> {
+pub(in crate::cli) async fn apply(session: &Session, compare: Vec<Compare>, writes: &[Write<Effect>]) -> Result<Attempt, CliError> {
+    let needed_ops = compare.len().max(writes.len());
     let txn = txn_of(writes.iter().filter_map(Write::operation));
-    send(session, Txn { compare, ..txn }, compare.len().max(writes.len())).await
+    send(session, compare.into_iter().fold(txn, Txn::when), needed_ops).await
 }
 
-fn txn_of<'a>(operations: impl IntoIterator<Item = Operation<'a>>) -> Txn<'a> {
-    Txn {
-        then: Vec::from_iter(operations),
-        ..Txn::default()
-    }
+fn txn_of(operations: impl IntoIterator<Item = Op>) -> Txn {
+    operations.into_iter().fold(Txn::new(), Txn::then)
 }
 
 /// The idempotency key of the transaction makes a retry return the first result. `needed_ops` is its part of `limits.max_txn_ops`.
-async fn send(session: &Session, txn: Txn<'_>, needed_ops: usize) -> Result<Attempt, CliError> {
-    let text = txn.text()?;
+async fn send(session: &Session, txn: Txn, needed_ops: usize) -> Result<Attempt, CliError> {
+    let text = txn.encode()?;
     let can_fit = needed_ops as u64 <= MAX_TXN_OPS && text.len() as u64 <= MAX_REQUEST_BYTES;
-    let error = match session.client.txn_text(text).await {
-        Ok(response) => match (response["succeeded"].as_bool(), response["revision"].as_u64()) {
-            (Some(true), Some(revision)) => return Ok(Attempt::Applied { revision }),
-            (Some(false), _) => return Ok(Attempt::Conflict),
-            _ => ClientError::Protocol("a transaction has no result".to_owned()),
-        },
+    let error = match session.client.transact_text(text).await {
+        Ok(TxnResponse { succeeded: false, .. }) => return Ok(Attempt::Conflict),
+        Ok(TxnResponse { revision, .. }) => return Ok(Attempt::Applied { revision }),
         Err(error) if error.code() == Some("future_revision") => return Ok(Attempt::Conflict),
         Err(error) => error,
     };
@@ -84,17 +78,15 @@ async fn send(session: &Session, txn: Txn<'_>, needed_ops: usize) -> Result<Atte
 /// Returns an operation that rejects its whole transaction with `future_revision` unless all comparisons are true.
 ///
 /// A false comparison of a nested transaction only selects its `else`, so that branch reads a revision that never exists.
-fn nest<'a>(comparisons: &'a [Comparison<'a>], readable_key: &'a [u8]) -> Operation<'a> {
-    let leaf = |compare| {
-        let (key, revision) = (Field::new("key", readable_key), i64::MAX);
-        let (then, or_else) = (Vec::new(), vec![Operation::Get { key, revision }]);
-        Operation::Txn(Txn { compare, then, or_else })
-    };
-    let mut level = Vec::from_iter(comparisons.chunks(LEAF_COMPARISONS).map(leaf));
+fn nest(comparisons: Vec<Compare>, readable_key: &[u8]) -> Op {
+    let rejection = Txn::new().or_else(Op::get(readable_key).with_revision(i64::MAX.cast_unsigned()));
+    let mut comparisons = comparisons.into_iter();
+    let leaves = 0..comparisons.len().div_ceil(LEAF_COMPARISONS);
+    let mut level = Vec::from_iter(leaves.map(|_| Op::txn(comparisons.by_ref().take(LEAF_COMPARISONS).fold(rejection.clone(), Txn::when))));
     while level.len() > 1 {
         let mut lower = level.into_iter();
         let branches = 0..lower.len().div_ceil(BRANCHES);
-        level = branches.map(|_| Operation::Txn(txn_of(lower.by_ref().take(BRANCHES)))).collect();
+        level = branches.map(|_| Op::txn(txn_of(lower.by_ref().take(BRANCHES)))).collect();
     }
     level.swap_remove(0)
 }
@@ -105,7 +97,7 @@ pub(in crate::cli) struct PrefixGuard {
     /// These keys are never written. Their owners can rewrite them without a conflict, as long as they have a lease.
     leased: Vec<Vec<u8>>,
     /// These keys must still exist. A write gives the same result after a concurrent deletion of its key.
-    unchanged: Vec<Vec<u8>>,
+    unchanged: Vec<Compare>,
     /// The size of the values that the writes overwrite or delete.
     replaced_bytes: usize,
 }
@@ -116,24 +108,20 @@ impl PrefixGuard {
         if kv.lease.is_some() {
             self.leased.push(kv.key.clone());
         } else if is_unchanged {
-            self.unchanged.push(kv.key.clone());
+            self.unchanged.push(Compare::version(&kv.key, CompareOp::Greater, 0));
         } else {
             self.replaced_bytes += kv.value.len();
         }
     }
 
-    /// Returns the undo of the writes at `revision` if they replace too much for a revert.
-    pub(in crate::cli) fn restore_command(&self, session: &Session, prefix: &[u8], revision: u64) -> Option<String> {
-        if self.replaced_bytes <= REVERTIBLE_BYTES {
-            return None;
-        }
-        warn("note: this change is too large for a revert, so its undo is a restore, which also undoes later changes of the prefix");
-        Some(undo::restore(session, prefix, revision - 1))
+    /// Returns false if the writes replace too much for a revert.
+    pub(in crate::cli) fn is_revertible(&self) -> bool {
+        self.replaced_bytes <= REVERTIBLE_BYTES
     }
 
     /// Applies the writes only if they make the prefix equal to the source, and create a revision.
     pub(in crate::cli) async fn apply(
-        &self,
+        mut self,
         session: &Session,
         prefix: &[u8],
         revision: u64,
@@ -142,23 +130,23 @@ impl PrefixGuard {
         let mut guard = self.no_put_after(prefix, revision);
         // Deletions of missing keys would succeed with the revision of another client.
         guard.extend(writes.first().and_then(Write::comparison));
-        guard.extend(self.leased.iter().map(|key| comparison(key, "lease", ">", 0)));
-        guard.extend(self.unchanged.iter().map(|key| comparison(key, "version", ">", 0)));
+        guard.extend(self.leased.iter().map(|key| Compare::lease(key, CompareOp::Greater, 0)));
+        guard.append(&mut self.unchanged);
         // A flat guard leaves the whole limit to the writes.
         if guard.len() as u64 <= MAX_TXN_OPS {
-            match apply(session, &guard, writes).await? {
+            match apply(session, guard.clone(), writes).await? {
                 Attempt::TooLarge(_) if guard.len() > LEAF_COMPARISONS => {}
                 attempt @ (Attempt::Applied { .. } | Attempt::Conflict | Attempt::TooLarge(_)) => return Ok(attempt),
             }
         }
         let readable_key = [prefix, b"0"].concat();
         // As siblings, the guard and the writes do not share the limit.
-        let nested_writes = Operation::Txn(txn_of(writes.iter().filter_map(Write::operation)));
-        send(session, txn_of([nest(&guard, &readable_key), nested_writes]), writes.len() + 2).await
+        let nested_writes = Op::txn(txn_of(writes.iter().filter_map(Write::operation)));
+        send(session, txn_of([nest(guard, &readable_key), nested_writes]), writes.len() + 2).await
     }
 
     /// Returns a comparison for each range between the keys with a lease.
-    fn no_put_after(&self, prefix: &[u8], revision: u64) -> Vec<Comparison<'_>> {
+    fn no_put_after(&self, prefix: &[u8], revision: u64) -> Vec<Compare> {
         let starts = [Some(prefix.to_vec())]
             .into_iter()
             .chain(self.leased.iter().map(|key| key_after(key)));
@@ -166,16 +154,17 @@ impl PrefixGuard {
         let ends = self.leased.iter().map(|key| Some(&key[..])).chain([last_end.as_deref()]);
         let of_range = |(start, end): (Option<Vec<u8>>, Option<&[u8]>)| {
             let start = start.filter(|start| end.is_none_or(|end| &start[..] < end))?;
-            Some(Comparison {
-                target: "mod_revision",
-                op: "<",
-                value: revision + 1,
-                first: Field::new("start", start),
-                end: end.map(|end| Field::new("end", end.to_vec())),
-            })
+            let (start, end) = (Some(start), end.map(<[u8]>::to_vec));
+            Some(Compare::mod_revision(Range::Between { start, end }, CompareOp::Less, revision + 1))
         };
         starts.zip(ends).filter_map(of_range).collect()
     }
+}
+
+/// Returns the undo of the writes at `revision`, if they are not [revertible](PrefixGuard::is_revertible).
+pub(in crate::cli) fn restore_command(session: &Session, prefix: &[u8], revision: u64) -> String {
+    warn("note: this change is too large for a revert, so its undo is a restore, which also undoes later changes of the prefix");
+    undo::restore(session, prefix, revision - 1)
 }
 
 /// Returns the range from `first` up to and including `last`.

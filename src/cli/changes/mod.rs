@@ -9,4 +9,3 @@ mod hunks;
 pub(super) mod moment;
 pub(super) mod show;
 pub(super) mod space;
-pub(super) mod wire;

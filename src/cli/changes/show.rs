@@ -166,6 +166,18 @@ pub(in crate::cli) struct Report {
     pub(in crate::cli) patch: Vec<Difference>,
 }
 
+/// The JSON output of a [`Report`].
+#[derive(Serialize)]
+struct Summary<'a> {
+    #[serde(flatten)]
+    report: &'a Report,
+    dry_run: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changes: Option<Vec<Value>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first_deleted: Option<&'a [String]>,
+}
+
 impl Report {
     pub(in crate::cli) fn count(&mut self, effect: Effect) {
         *match effect {
@@ -194,8 +206,12 @@ impl Report {
     /// Prints the summary. `planned` has the differences of a dry run.
     pub(in crate::cli) fn show(&mut self, session: &Session, planned: Option<&[Difference]>) -> Result<(), CliError> {
         planned.into_iter().flatten().for_each(|difference| self.count(difference.effect()));
-        let mut json = json!(self);
-        json["dry_run"] = planned.is_some().into();
+        let mut json = Summary {
+            report: self,
+            dry_run: planned.is_some(),
+            changes: None,
+            first_deleted: None,
+        };
         let to_json = |difference: &Difference| match self.hides_values {
             true => difference.to_json_without_values(),
             false => difference.to_json(),
@@ -205,7 +221,7 @@ impl Report {
             false => difference.print(None),
         };
         match (planned.or((!self.patch.is_empty()).then_some(&self.patch[..])), session.format) {
-            (Some(planned), Format::Json) => json["changes"] = planned.iter().map(to_json).collect(),
+            (Some(planned), Format::Json) => json.changes = Some(planned.iter().map(to_json).collect()),
             (Some(planned), Format::Plain | Format::Table) => planned.iter().try_for_each(print_one)?,
             (None, _) => {}
         }
@@ -229,7 +245,7 @@ impl Report {
         text.extend((*hidden > 0).then(|| format!(", {hidden} hidden")));
         if deleted_keys.count > 0 {
             text += &format!("\ndeleted {deleted_keys}");
-            json["first_deleted"] = json!(deleted_keys.names);
+            json.first_deleted = Some(&deleted_keys.names);
         }
         text.extend(revert.iter().map(|command| format!("\n{}", revert_until.offer("this", command))));
         let undo = revert.as_deref().unwrap_or("-");

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use metcd_client::{Client, ClientError};
+use metcd_client::{Client, ClientError, Txn};
 use serde::Serialize;
 
 use crate::cli::io::output::{self, Format};
@@ -68,9 +68,7 @@ impl Session {
     /// Returns the current revision. An empty transaction needs no permission, and changes nothing.
     pub(in crate::cli) async fn revision(&self) -> Result<u64, ClientError> {
         let client = self.client.clone().without_idempotency_keys();
-        let response = client.txn(&serde_json::json!({"compare": [], "then": []})).await?;
-        let revision = response["revision"].as_u64();
-        revision.ok_or_else(|| ClientError::Protocol("a transaction has no revision".to_owned()))
+        Ok(client.transact(&Txn::new()).await?.revision)
     }
 
     /// Quotes a key for the shell in which the command was entered.

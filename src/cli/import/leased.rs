@@ -7,12 +7,11 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use metcd_client::{Client, ClientError, KeyValue, Range};
+use metcd_client::{Client, ClientError, Compare, CompareOp, KeyValue, Range, Txn};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cli::changes::batch::{Batch, Change};
 use crate::cli::changes::compare::{read_keys, readable_ranges};
-use crate::cli::changes::wire::{Txn, comparison};
 use crate::cli::client::Session;
 use crate::cli::io::output::warn;
 
@@ -93,9 +92,9 @@ impl LiveLeases {
 
 async fn can_have_a_lease(session: &Session, keys: &[&[u8]]) -> Result<bool, ClientError> {
     let client = session.linearizable().client.without_idempotency_keys();
-    let compare = &Vec::from_iter(keys.iter().map(|key| comparison(key, "lease", "=", 0)));
-    match client.txn_text(Txn { compare, ..Txn::default() }.text()?).await {
-        Ok(response) => Ok(response["succeeded"] != true),
+    let compare = keys.iter().map(|key| Compare::lease(key, CompareOp::Equal, 0));
+    match client.transact(&compare.fold(Txn::new(), Txn::when)).await {
+        Ok(response) => Ok(!response.succeeded),
         // The transaction can exceed a limit of the member or of a proxy, or include a key that the user cannot read.
         Err(ClientError::Refused(problem)) if problem.status < 500 => Ok(true),
         Err(error) => Err(error),

@@ -36,6 +36,7 @@ use metcd_client::text::units::format_duration;
 use metcd_client::text::{Fault, InvalidText, TextReader};
 use metcd_server::api::MAX_KEY_BYTES;
 use metcd_setup::config::MAX_VALUE_BYTES;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use self::check::Check;
@@ -381,13 +382,27 @@ impl Lost {
     }
 
     /// Adds the non-zero counts to the JSON summary.
-    fn with(&self, mut summary: Value) -> Value {
-        let lost: Map<String, Value> = self.parts().map(|(what, count)| (what.to_owned(), count.into())).collect();
-        if let (Value::Object(summary), false) = (&mut summary, lost.is_empty()) {
-            summary.insert("not_imported".to_owned(), lost.into());
+    fn with<C>(&self, counts: C) -> Summary<C> {
+        Summary {
+            counts,
+            not_imported: self.parts().map(|(what, count)| (what.to_owned(), count.into())).collect(),
+            unchanged: None,
+            dry_run: false,
         }
-        summary
     }
+}
+
+/// The JSON output of an import.
+#[derive(Serialize)]
+struct Summary<C> {
+    #[serde(flatten)]
+    counts: C,
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    not_imported: Map<String, Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unchanged: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
 }
 
 /// The receiver of the batches of one pass.
@@ -561,7 +576,7 @@ impl<'a> Import<'a> {
             let line = format!("imported {imported} keys{skipped}");
             return self.session.show(&json, &line, [("IMPORTED", imported)]);
         }
-        json["unchanged"] = json!(unchanged);
+        json.unchanged = Some(*unchanged);
         let line = format!("imported {imported} keys, {unchanged} unchanged{skipped}");
         self.session.show(&json, &line, [("IMPORTED", imported), ("UNCHANGED", unchanged)])
     }
@@ -579,8 +594,8 @@ impl<'a> Import<'a> {
                  skips them"
             ));
         }
-        let mut json = self.lost.with(json!(counts));
-        json["dry_run"] = true.into();
+        let mut json = self.lost.with(counts);
+        json.dry_run = true;
         let skipped = self.lost.skipped();
         let line = format!("dry run: {created} created, {overwritten} overwritten, {unchanged} unchanged{skipped}");
         self.session.show(

@@ -6,9 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use metcd_client::ClientError;
-use metcd_client::v1::set_bytes;
-use serde_json::json;
+use metcd_client::{Access, ClientError, Permission, Range};
 
 use super::undo::common_prefix;
 use crate::cli::client::Session;
@@ -72,10 +70,12 @@ impl Permissions {
 
 /// Returns false only if the server denies the permission.
 async fn ask(session: &Session, scope: Scope, name: &[u8]) -> Result<bool, ClientError> {
-    let mut permission = json!({"access": "write"});
-    set_bytes(&mut permission, if scope == Scope::Key { "key" } else { "prefix" }, name);
+    let permission = match scope {
+        Scope::Key => Permission::new(Access::Write, name),
+        Scope::Prefix => Permission::new(Access::Write, Range::prefix(name)),
+    };
     match session.client.check_permission(None, &permission).await {
-        Ok(verdict) => Ok(verdict["allowed"] != false),
+        Ok(verdict) => Ok(verdict.allowed),
         // An older release or a proxy can reject the question, and accept the writes.
         Err(ClientError::Refused(_) | ClientError::Protocol(_)) => Ok(true),
         Err(error) => Err(error),

@@ -8,4 +8,5 @@ pub(super) mod paths;
 pub(super) mod process;
 pub(super) mod signals;
 pub(crate) mod steps;
+pub(super) mod verbatim;
 pub(super) mod watchdog;

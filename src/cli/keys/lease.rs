@@ -76,11 +76,13 @@ async fn grant(session: &Session, ttl: Duration) -> Result<(), CliError> {
 }
 
 fn list(session: &Session, leases: &[LeaseDetail]) -> Result<(), CliError> {
-    let mut json = serde_json::json!({"leases": leases});
     // The list response does not include attached keys.
-    for lease in json["leases"].as_array_mut().into_iter().flatten() {
-        lease.as_object_mut().and_then(|lease| lease.shift_remove("keys"));
-    }
+    let without_keys = |lease| {
+        let mut json = serde_json::json!(lease);
+        json.as_object_mut().and_then(|fields| fields.shift_remove("keys"));
+        json
+    };
+    let json = serde_json::json!({"leases": Vec::from_iter(leases.iter().map(without_keys))});
     let cells = |lease: &LeaseDetail| {
         let owner = if lease.owned { "put --ttl" } else { "lease grant" };
         [lease.id.clone(), seconds(lease.ttl), owner.to_owned()]

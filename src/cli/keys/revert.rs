@@ -92,7 +92,7 @@ pub(crate) async fn run(session: &Session, args: &RevertArgs) -> Result<(), CliE
         report.revert_until = Deadline::read(&session, Instant::now()).await;
         let guard = Vec::from_iter(compared.iter().map(|(key, revision)| has_revision(key, *revision)));
         let writes = Vec::from_iter(planned.iter().map(Difference::write));
-        match guard::apply(&session, &guard, &writes).await? {
+        match guard::apply(&session, guard, &writes).await? {
             Attempt::Applied { revision } => report.add_transaction(&session, revision, &writes),
             Attempt::Conflict => return Err(CliError::NotMet(format!("{CONCURRENT}, so nothing was written: repeat the revert"))),
             Attempt::TooLarge(excess) if excess.error.code() == Some("value_too_large") => return Err(excess.error.into()),

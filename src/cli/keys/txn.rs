@@ -7,12 +7,14 @@ use clap::Args;
 use metcd_client::Range;
 use metcd_client::text::decode;
 use metcd_setup::config::MAX_REQUEST_BYTES;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::{consent, undo};
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, read_input};
 use crate::cli::io::output::{self, Format, Table};
+use crate::cli::io::verbatim::Verbatim;
 use crate::cli::{CliError, print};
 
 /// `metcd txn`
@@ -43,13 +45,40 @@ pub(crate) async fn run(session: &Session, args: &TxnArgs) -> Result<(), CliErro
     commit(session, &text).await
 }
 
-/// Returns the text as UTF-8, and its value.
-fn parse(text: &[u8]) -> Result<(Vec<u8>, Value), CliError> {
+/// The parts of a user's transaction that can need a confirmation.
+#[derive(Default, Deserialize)]
+struct Branches {
+    then: Option<Vec<Operation>>,
+    #[serde(rename = "else")]
+    or_else: Option<Vec<Operation>>,
+}
+
+#[derive(Deserialize)]
+struct Operation {
+    delete: Option<Deletion>,
+}
+
+#[derive(Deserialize)]
+struct Deletion {
+    prefix: Option<String>,
+}
+
+/// The result of a transaction. The response of each operation is printed unchanged.
+#[derive(Deserialize)]
+struct Response {
+    revision: u64,
+    succeeded: bool,
+    responses: Vec<Value>,
+}
+
+/// Returns the text as UTF-8, and its branches.
+fn parse(text: &[u8]) -> Result<(Vec<u8>, Branches), CliError> {
     let wrong = |error: &dyn std::fmt::Display| CliError::Usage(format!("the transaction is not JSON: {error}"));
     let text = decode(text).map_err(|error| wrong(&error))?;
     let txn: Value = serde_json::from_str(&text).map_err(|error| wrong(&error))?;
     match txn.is_object() {
-        true => Ok((text.into_owned().into_bytes(), txn)),
+        // The server rejects branches of another shape, and names the error.
+        true => Ok((text.into_owned().into_bytes(), Branches::deserialize(txn).unwrap_or_default())),
         false => Err(CliError::usage(
             "a transaction must be an object: {\"compare\": […], \"then\": […], \"else\": […]}",
         )),
@@ -60,16 +89,15 @@ fn parse(text: &[u8]) -> Result<(Vec<u8>, Value), CliError> {
 pub(crate) async fn commit(session: &Session, text: &[u8]) -> Result<(), CliError> {
     let (text, txn) = parse(text)?;
     let (everything, start) = (Range::Prefix(Vec::new()), std::time::Instant::now());
-    if deletes(&txn, "then") || deletes(&txn, "else") {
+    let (then_deletes, else_deletes) = (deletes(txn.then), deletes(txn.or_else));
+    if then_deletes || else_deletes {
         consent::confirm_deletion(session, &everything).await?;
     }
     // The parsed value lacks repeated fields and line numbers, so the server gets the text.
-    let response = session.client.txn_text(text).await?;
-    let succeeded = response.get("succeeded").and_then(Value::as_bool).unwrap_or(false);
+    let response: Verbatim<Response> = session.client.transact_text(text).await?;
+    let Response { revision, succeeded, .. } = response.typed;
     show(session, &response)?;
-    if deletes(&txn, if succeeded { "then" } else { "else" })
-        && let Some(revision) = response.get("revision").and_then(Value::as_u64)
-    {
+    if (succeeded && then_deletes) || (!succeeded && else_deletes) {
         undo::print_hint(session, b"", revision, start).await;
     }
     match succeeded {
@@ -79,22 +107,16 @@ pub(crate) async fn commit(session: &Session, text: &[u8]) -> Result<(), CliErro
 }
 
 /// Whether a branch deletes every key.
-fn deletes(txn: &Value, branch: &str) -> bool {
-    let operations = txn.get(branch).and_then(Value::as_array).into_iter().flatten();
-    let mut prefixes = operations.filter_map(|operation| operation.pointer("/delete/prefix"));
-    prefixes.any(|prefix| prefix == "")
+fn deletes(branch: Option<Vec<Operation>>) -> bool {
+    let mut prefixes = branch.into_iter().flatten().filter_map(|operation| operation.delete?.prefix);
+    prefixes.any(|prefix| prefix.is_empty())
 }
 
-fn show(session: &Session, answer: &Value) -> Result<(), CliError> {
-    let responses = answer
-        .get("responses")
-        .and_then(Value::as_array)
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    let revision = answer.get("revision").map(Value::to_string).unwrap_or_default();
+fn show(session: &Session, response: &Verbatim<Response>) -> Result<(), CliError> {
+    let Response { revision, responses, .. } = &response.typed;
     let responses: Vec<String> = responses.iter().map(output::json_text).collect::<Result<_, _>>()?;
     match session.format {
-        Format::Json => output::json(answer),
+        Format::Json => output::json(response),
         Format::Plain => {
             let lines: String = responses.iter().map(|response| format!("{response}\n")).collect();
             print(&format!("revision {revision}\n{lines}"))

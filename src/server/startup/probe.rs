@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metcd_client::{Client, ClientError, Member};
+use metcd_client::{Client, ClientError, MemberDetail};
 use metcd_core::state::command::MemberRecord;
 use metcd_setup::datadir::unbound::Votes;
 use metcd_storage::snapshot::etcd::Digests;
@@ -210,9 +210,9 @@ fn other_cluster(detail: &str, own_cluster: u64) -> Option<u64> {
 }
 
 /// Returns the ID and the members of the cluster at a client URL, or `None` if that member has no state yet. Requires no quorum.
-pub(crate) async fn endpoint(client: &Client, url: &str) -> Result<Option<(u64, Vec<Member>)>, ClientError> {
+pub(crate) async fn endpoint(client: &Client, url: &str) -> Result<Option<(u64, Vec<MemberDetail>)>, ClientError> {
     let client = client.with_endpoints([url])?.with_serializable_reads(true).with_timeout(TIMEOUT);
-    let cluster = client.members().await?;
+    let cluster = client.membership().await?;
     let id = u64::from_str_radix(&cluster.cluster_id, 16).ok().filter(|id| *id != 0);
     Ok(id.map(|id| (id, cluster.members)))
 }

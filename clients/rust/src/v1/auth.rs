@@ -1,7 +1,9 @@
 //! Users, roles and tokens.
 
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::{Number, Value};
+use serde_json::Number;
+
+use super::Permission;
 
 /// A user.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
@@ -20,8 +22,8 @@ pub struct User {
 pub struct Role {
     /// Name.
     pub name: String,
-    /// `{"access":"read","prefix":"a/"}`, or with `key`, or `start` and `end`.
-    pub permissions: Vec<Value>,
+    /// The permissions of each user with this role.
+    pub permissions: Vec<Permission>,
     /// Whether the role is predefined and immutable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub builtin: bool,
@@ -72,18 +74,6 @@ pub struct CreatedToken {
     pub ttl: Option<Number>,
 }
 
-/// Permission type.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Access {
-    /// Get, list and watch.
-    Read,
-    /// Put and delete.
-    Write,
-    /// Read and write.
-    Readwrite,
-}
-
 /// The body of `PUT /v1/auth`.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -91,13 +81,17 @@ pub struct EnableAuth {
     pub enabled: bool,
 }
 
-/// The response of `/v1/auth`.
-#[derive(Default, Deserialize, Serialize)]
+/// The state of authentication, from [`Client::auth_status`](crate::Client::auth_status).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
+#[non_exhaustive]
 pub struct AuthStatus {
+    /// Whether requests need credentials.
     pub enabled: bool,
+    /// Increases with each change of a permission.
     pub revision: u64,
-    /// Insecure listeners of the responding member.
+    /// Insecure listeners of the responding member. Only a PUT reports them.
+    #[doc(hidden)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -151,12 +145,12 @@ pub struct Tokens<T> {
     pub tokens: Vec<T>,
 }
 
-/// The body of `PUT /v1/auth/roles/{name}`. The client passes the permissions as JSON values, and the server validates them.
+/// The body of `PUT /v1/auth/roles/{name}`.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub struct RoleUpdate<P> {
-    #[serde(default = "Vec::new")]
-    pub permissions: Vec<P>,
+pub struct RoleUpdate {
+    #[serde(default)]
+    pub permissions: Vec<Permission>,
 }
 
 /// The body of `POST /v1/auth/tokens`.

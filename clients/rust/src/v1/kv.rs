@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::Error as _;
-use serde::ser::SerializeMap as _;
+use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A key with its value and metadata.
@@ -77,13 +77,9 @@ impl Serialize for Selected<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Selected(kv, fields) = *self;
         let mut map = serializer.serialize_map(None)?;
-        let mut write_bytes = |name: &str, base64_name: &str, bytes: &[u8]| match std::str::from_utf8(bytes) {
-            Ok(text) => map.serialize_entry(name, text),
-            Err(_) => map.serialize_entry(base64_name, &STANDARD.encode(bytes)),
-        };
-        write_bytes("key", "key_base64", &kv.key)?;
+        write_bytes(&mut map, "key", "key_base64", &kv.key)?;
         if matches!(fields, Fields::All) {
-            write_bytes("value", "value_base64", &kv.value)?;
+            write_bytes(&mut map, "value", "value_base64", &kv.value)?;
         }
         let exists = !matches!(fields, Fields::OfDeletion);
         if exists {
@@ -100,7 +96,16 @@ impl Serialize for Selected<'_> {
     }
 }
 
-fn bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Vec<u8>>, String> {
+/// Writes the field `name` if the bytes are UTF-8, and otherwise `base64_name`.
+pub(crate) fn write_bytes<M: SerializeMap>(map: &mut M, name: &str, base64_name: &str, bytes: &[u8]) -> Result<(), M::Error> {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => map.serialize_entry(name, text),
+        Err(_) => map.serialize_entry(base64_name, &STANDARD.encode(bytes)),
+    }
+}
+
+/// Returns the bytes of the field `name` or `name_base64`.
+pub(super) fn bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Vec<u8>>, String> {
     match (text, base64) {
         (Some(text), None) => Ok(Some(text.into_bytes())),
         (None, Some(base64)) => STANDARD
@@ -203,6 +208,26 @@ pub struct Compact {
     /// Allows a future revision: the store jumps to it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leap: bool,
+}
+
+/// Result of a compaction or a revision jump.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Compacted {
+    /// The current revision.
+    pub revision: u64,
+    /// The history before this revision is deleted.
+    pub compacted_revision: u64,
+}
+
+/// The hash of the store. All members have the same hash at one revision.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct StoreHash {
+    /// The hashed revision.
+    pub revision: u64,
+    /// 32 hexadecimal digits.
+    pub hash: String,
 }
 
 #[cfg(test)]

@@ -45,17 +45,6 @@ pub struct AddedMember {
     pub command: Option<String>,
 }
 
-/// The cluster membership.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Members {
-    /// 16 hexadecimal digits.
-    pub cluster_id: String,
-    /// The leader's id, if there is one.
-    pub leader: Option<u64>,
-    /// All members.
-    pub members: Vec<Member>,
-}
-
 /// The members of a cluster, from [`Client::membership`](crate::Client::membership).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[non_exhaustive]
@@ -184,14 +173,18 @@ pub enum MemberRole {
     Learner,
 }
 
-/// The body of `PATCH /members/{id}`.
-#[derive(Default, PartialEq, Deserialize, Serialize)]
+/// The changes of [`Client::update_member`](crate::Client::update_member). Start with the default, which changes no field.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct UpdateMember {
+    /// URL for peer traffic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer_url: Option<String>,
+    /// URL for clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_url: Option<String>,
+    /// Display name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }

@@ -7,13 +7,14 @@
 //!   applications, unless the type is `#[non_exhaustive]`.
 //!
 //! The server writes keys, values and events directly into a buffer for speed (`api/http/json.rs`). The server also has its own types for
-//! transactions, permissions and the list of tokens.
+//! transactions, the permissions in requests and the list of tokens.
 
 mod auth;
 mod kv;
 mod lease;
 mod member;
 pub mod percent;
+mod permission;
 pub mod status;
 pub mod usage;
 
@@ -22,14 +23,16 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Serializer;
 use serde_json::{Number, Value};
 
-pub use self::auth::{Access, AuthStatus, CreatedToken, EnableAuth, Login, RoleUpdate, Roles, TokenRequest, Tokens, UserUpdate, Users};
-pub use self::auth::{NewToken, Role, Token, User};
-pub use self::kv::{Changes, Deleted, Event, EventKind, KeyValue, Page, PastChange};
+pub use self::auth::{AuthStatus, NewToken, Role, Token, User};
+pub use self::auth::{CreatedToken, EnableAuth, Login, RoleUpdate, Roles, TokenRequest, Tokens, UserUpdate, Users};
+pub(crate) use self::kv::write_bytes;
+pub use self::kv::{Changes, Compacted, Deleted, Event, EventKind, KeyValue, Page, PastChange, StoreHash};
 pub use self::kv::{Compact, Fields, Selected};
 pub use self::lease::{Grant, LeaseId, LeaseList, Ttl};
 pub use self::lease::{Lease, LeaseDetail};
-pub use self::member::{AddMember, AddedMember, MemberRole, ReplaceMember, Transfer, UpdateMember};
-pub use self::member::{Leader, Member, MemberDetail, Members, Membership, NewMember};
+pub use self::member::{AddMember, AddedMember, MemberRole, ReplaceMember, Transfer};
+pub use self::member::{Leader, Member, MemberDetail, Membership, NewMember, UpdateMember};
+pub use self::permission::{Access, Permission, PermissionCheck};
 
 /// Sets the field `name` of an object if the bytes are UTF-8. Otherwise sets `name_base64`.
 #[inline]

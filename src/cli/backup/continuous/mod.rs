@@ -123,8 +123,8 @@ fn choose(found: Found, running: Option<&ClientArgs>) -> Result<Destination, Cli
 
 /// Returns the ID of the cluster at the endpoints.
 fn running_cluster(client: &ClientArgs) -> Result<String, CliError> {
-    let status = runtime()?.block_on(client.session()?.client.status())?;
-    Ok(status["cluster_id"].as_str().unwrap_or_default().to_owned())
+    let status = runtime()?.block_on(client.session()?.client.member_status())?;
+    Ok(status.cluster_id)
 }
 
 fn ambiguous() -> CliError {

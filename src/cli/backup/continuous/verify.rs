@@ -67,7 +67,7 @@ pub(super) fn run(client: &ClientArgs, args: &VerifyArgs, interrupt: &Interrupt)
 fn live_hash(client: &ClientArgs, revision: u64) -> Result<String, CliError> {
     let session = client.session()?;
     let problem = match runtime()?.block_on(session.client.hash(Some(revision))) {
-        Ok(response) => return Ok(response["hash"].as_str().unwrap_or_default().to_owned()),
+        Ok(response) => return Ok(response.hash),
         Err(error) if error.code() == Some("compacted") => {
             "the revision is compacted. Repeat the command, and run `metcd status` if the backup does not advance".to_owned()
         }

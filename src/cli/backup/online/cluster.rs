@@ -174,7 +174,7 @@ impl<'a> Cluster<'a> {
 }
 
 async fn id_of(session: &Session) -> Result<String, ClientError> {
-    Ok(session.client.status().await?["cluster_id"].as_str().unwrap_or_default().to_owned())
+    Ok(session.client.member_status().await?.cluster_id)
 }
 
 async fn is_same_cluster(one: &Session, other: &Session) -> bool {

@@ -34,12 +34,15 @@ impl Jump {
         let oldest = compacted.max(INITIAL_REVISION);
         if own > oldest && !has_yes {
             // A jump to a past revision changes nothing. A caller that cannot jump has nothing to confirm.
-            if let Err(error) = target.leap(INITIAL_REVISION).await {
+            if let Err(error) = target.jump_to(INITIAL_REVISION).await {
                 return Ok(Jump::Failed(error));
             }
             confirm(session, oldest, own)?;
         }
-        Ok(target.leap(source.max(own) + SIZE).await.map_or_else(Jump::Failed, |()| Jump::Done))
+        Ok(target
+            .jump_to(source.max(own) + SIZE)
+            .await
+            .map_or_else(Jump::Failed, |()| Jump::Done))
     }
 
     /// Jumps again if the source has passed the compacted revision during the import. Returns the error of a rejected jump.
@@ -51,9 +54,9 @@ impl Jump {
             return Ok(None);
         }
         if has_yes {
-            return Ok(target.leap(source.max(own) + SIZE).await.err());
+            return Ok(target.jump_to(source.max(own) + SIZE).await.err());
         }
-        if let Err(error) = target.leap(INITIAL_REVISION).await {
+        if let Err(error) = target.jump_to(INITIAL_REVISION).await {
             return Ok(Some(error));
         }
         Err(CliError::Failed(format!(

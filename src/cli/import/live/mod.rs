@@ -149,7 +149,7 @@ async fn begin(
     let scope = Scope { wanted, read };
     let (keys, _) = source.count(&scope.read).await.map_err(Fault::Source)?;
     // No retries here, so that a wrong endpoint fails immediately.
-    let cluster = session.client.members().await?.cluster_id;
+    let cluster = session.client.membership().await?.cluster_id;
     if u64::from_str_radix(&cluster, 16) == Ok(source.cluster()) {
         return Err(CliError::usage(
             "--from-etcd and --endpoints refer to the same cluster: set --endpoints to the target cluster",

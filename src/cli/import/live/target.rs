@@ -133,13 +133,13 @@ impl Target {
 
     /// Returns the compacted revision, or 0 if it is unknown.
     pub(super) async fn compacted_revision(&self) -> u64 {
-        let status = self.client.status().await;
-        status.map_or(0, |status| status["compacted_revision"].as_u64().unwrap_or(0))
+        let status = self.client.member_status().await;
+        status.map_or(0, |status| status.compacted_revision)
     }
 
     /// Performs a revision jump.
-    pub(super) async fn leap(&self, revision: u64) -> Result<(), CliError> {
-        self.persist(async || self.client.leap(revision).await).await.map(drop)
+    pub(super) async fn jump_to(&self, revision: u64) -> Result<(), CliError> {
+        self.persist(async || self.client.jump_to_revision(revision).await).await.map(drop)
     }
 
     /// Retries until the request succeeds or fails permanently.

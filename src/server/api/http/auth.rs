@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use http::{Method, StatusCode, header};
+use metcd_client::Range;
 use metcd_client::v1::{self, Access, seconds};
 use serde::de::DeserializeSeed as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -90,11 +91,9 @@ pub(crate) async fn enable(
 }
 
 fn describe_status(status: AuthStatus) -> v1::AuthStatus {
-    v1::AuthStatus {
-        enabled: status.enabled,
-        revision: status.revision,
-        warnings: Vec::new(),
-    }
+    let mut described = v1::AuthStatus::default();
+    (described.enabled, described.revision) = (status.enabled, status.revision);
+    described
 }
 
 /// `GET /v1/auth/me`
@@ -146,7 +145,7 @@ pub(crate) async fn check(
     };
     let wanted = permission(parse(Value::Object(fields).to_string().as_bytes())?)?;
     let missing = api.missing_permissions(&caller.context(), user, &wanted).await?;
-    let missing: Vec<Value> = missing.iter().map(describe_permission).collect();
+    let missing: Vec<v1::Permission> = missing.iter().map(describe_permission).collect();
     Ok(Json(json!({"allowed": missing.is_empty(), "missing": missing})))
 }
 
@@ -327,6 +326,7 @@ fn permission(json: PermissionJson) -> Result<Permission, ApiError> {
         Access::Read => KeyAccess::Read,
         Access::Write => KeyAccess::Write,
         Access::Readwrite => KeyAccess::ReadWrite,
+        _ => return Err(invalid("`access` must be `read`, `write` or `readwrite`")),
     };
     Ok(Permission {
         access: access as i32,
@@ -342,26 +342,21 @@ fn describe_role(role: &RoleInfo) -> v1::Role {
     }
 }
 
-fn describe_permission(permission: &Permission) -> Value {
+fn describe_permission(permission: &Permission) -> v1::Permission {
     let access = match permission.access() {
         KeyAccess::Read => Access::Read,
         KeyAccess::Write => Access::Write,
         KeyAccess::ReadWrite => Access::Readwrite,
     };
-    let mut described = json!({"access": access});
-    let mut set = |name: &str, bytes: &[u8]| v1::set_bytes(&mut described, name, bytes);
     let span = &permission.span;
     if span.is_single() {
-        set("key", &span.start);
+        v1::Permission::new(access, &span.start)
     } else if span.is_prefix() {
-        set("prefix", &span.start);
+        v1::Permission::new(access, Range::prefix(&span.start))
     } else {
-        set("start", &span.start);
-        if let Some(end) = &span.end {
-            set("end", end);
-        }
+        let (start, end) = (Some(span.start.to_vec()), span.end.as_deref().map(<[u8]>::to_vec));
+        v1::Permission::new(access, Range::Between { start, end })
     }
-    described
 }
 
 // ---- tokens

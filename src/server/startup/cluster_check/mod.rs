@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use metcd_client::{Client, Member};
+use metcd_client::{Client, MemberDetail};
 use metcd_core::replica::{self, Fatal};
 use metcd_core::state::StateReader;
 use metcd_setup::config::Config;
@@ -357,9 +357,9 @@ impl Checker {
 
     /// Single members with the default peer URL have the same cluster ID on every host. Returns whether this member list comes from such a
     /// cluster instead of this process.
-    fn is_twin(&self, members: &[Member]) -> bool {
+    fn is_twin(&self, members: &[MemberDetail]) -> bool {
         let local = self.local();
-        let is_own = |member: &Member| {
+        let is_own = |member: &MemberDetail| {
             member.client_url == self.config.advertise.client_url || local.members.iter().any(|own| own.client_url == member.client_url)
         };
         local.is_standalone() && self.shared.serving().is_ok() && !(self.has_api && members.iter().any(is_own))

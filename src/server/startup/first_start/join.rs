@@ -170,7 +170,7 @@ async fn register_at(
         }
         Err(error) => return rejection(url, error),
     };
-    match client.members().await {
+    match client.membership().await {
         Ok(cluster) => match u64::from_str_radix(&cluster.cluster_id, 16) {
             Ok(cluster_id) => Ok(Ok((id, cluster_id))),
             Err(_) => Err(ServerError::Refused(format!(
@@ -232,7 +232,7 @@ pub(crate) async fn find_peers(
         }
         // Configuration errors were reported at startup.
         if let Ok(client) = &client {
-            match client.members().await {
+            match client.membership().await {
                 Ok(cluster) => {
                     let peers = cluster.members.into_iter().map(|member| peer(member.id, member.peer_url));
                     shared.send(Event::PeersFound(peers.collect()));

@@ -10,6 +10,7 @@
 //! | [`recovery`] | The opening of stored data, restores and disaster recovery |
 //! | [`backup`] | The continuous backup |
 //! | [`telemetry`] | The log, the audit log and their files |
+//! | [`quoting`] | The arguments of advised commands |
 
 // Set here instead of in Cargo.toml, so that tests can use `unwrap` and `expect`.
 #![cfg_attr(not(test), warn(clippy::expect_used, clippy::unwrap_used, unreachable_pub))]
@@ -19,6 +20,7 @@ pub mod backup;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub mod fuzzing;
 pub mod listener;
+pub mod quoting;
 mod raft_loop;
 pub mod recovery;
 pub mod startup;

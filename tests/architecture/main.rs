@@ -141,6 +141,7 @@ fn each_suite_belongs_to_a_crate() {
 const MODULES: &[&str] = &[
     "core/testing/mutants",
     "core/testing/random",
+    "core/units",
     "core/resources",
     "core/kv_store",
     "core/wal",
@@ -161,6 +162,7 @@ const MODULES: &[&str] = &[
     "storage/snapshot/etcd",
     "setup/tls",
     "setup/config",
+    "server/quoting",
     "server/telemetry",
     "setup/datadir",
     "server/listener",

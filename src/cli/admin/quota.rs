@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
-use metcd_client::text::units::parse_size;
 use metcd_client::v1::set_bytes;
 use metcd_client::v1::usage::Name;
+use metcd_core::units::parse_size;
 use serde::Serialize;
 use serde_json::{Value, json};
 

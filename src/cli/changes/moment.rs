@@ -2,8 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use metcd_client::text::units::read_duration;
 use metcd_client::{ClientError, HistoryOptions, KeyValue, ListOptions, Range};
+use metcd_core::units::read_duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 

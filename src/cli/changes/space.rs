@@ -9,13 +9,13 @@
 
 use std::collections::BTreeMap;
 
-use metcd_client::text::quoting::quota_arguments;
-use metcd_client::text::units::format_size;
 use metcd_client::v1::usage::{Usage, UsageQuery};
 use metcd_client::{ClientError, KeyValue, Shortage as Reported};
 use metcd_core::resources::{Commands, Shortage};
 use metcd_core::state::compression::min_stored_len;
 use metcd_core::state::usage::child_len;
+use metcd_core::units::format_size;
+use metcd_server::quoting::quota_arguments;
 use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Write};

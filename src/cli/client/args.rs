@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use clap::Args;
 use metcd_client::member_url::MemberUrl;
-use metcd_client::text::units::{parse_size, read_duration_or_seconds};
 use metcd_client::{Client, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT, Range, Trust, spelled_out_as};
+use metcd_core::units::{parse_size, read_duration_or_seconds};
 use metcd_setup::config::find_home;
 
 use super::{Session, local};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use metcd_client::text::units::{read_duration, read_duration_or_seconds};
+use metcd_core::units::{read_duration, read_duration_or_seconds};
 use serde_json::Value;
 
 /// The fields of an object in input order.

@@ -32,8 +32,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use encoding_rs::{Encoding, UTF_8};
-use metcd_client::text::units::format_duration;
 use metcd_client::text::{Fault, InvalidText, TextReader};
+use metcd_core::units::format_duration;
 use metcd_server::api::MAX_KEY_BYTES;
 use metcd_setup::config::MAX_VALUE_BYTES;
 use serde::Serialize;

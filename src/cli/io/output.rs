@@ -19,8 +19,8 @@ use unit_prefix::NumberPrefix;
 
 use crate::cli::CliError;
 use metcd_client::text::escape::visible_json;
-pub(in crate::cli) use metcd_client::text::escape::{push_visible, visible};
-pub(in crate::cli) use metcd_client::text::quoting::{argument, is_unseen};
+pub(in crate::cli) use metcd_client::text::escape::{is_unseen, push_visible, visible};
+pub(in crate::cli) use metcd_server::quoting::argument;
 
 /// `--output`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

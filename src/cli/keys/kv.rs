@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use metcd_client::text::units::format_duration;
 use metcd_client::{Condition, KeyValue, ListOptions, PutOptions, Range, Waited};
+use metcd_core::units::format_duration;
 use metcd_setup::config::MAX_VALUE_BYTES;
 use rustix::fs::FileType;
 

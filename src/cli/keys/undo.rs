@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use metcd_client::text::units::format_duration;
+use metcd_core::units::format_duration;
 use metcd_server::backup::format_time;
 use serde::Serialize;
 

@@ -10,18 +10,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use metcd_client::text::escape::visible;
-use metcd_client::text::quoting::quota_arguments;
-use metcd_client::text::units::format_size;
 use metcd_core::resources::Shortage;
 use metcd_core::state::StateError;
 use metcd_core::state::command::Body;
 use metcd_core::state::quota::{Counter, Growth, QuotaMeter, QuotaUsage};
+use metcd_core::units::format_size;
 use metcd_setup::config::advice::ETCDS_COMPACTION;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{NodeShared, ProposeError};
+use crate::quoting::quota_arguments;
 
 /// Time between two counts if no request waits. Garbage collection lags by this time.
 const INTERVAL: Duration = Duration::from_millis(250);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use metcd_client::member_url::MemberUrl;
-use metcd_client::text::units::format_duration;
+use metcd_core::units::format_duration;
 use metcd_storage::store::StoreBackend;
 use metcd_storage::wal::WalEngine;
 

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use metcd_client::text::units::{format_duration, format_size, parse_duration, parse_size};
 use metcd_core::replica::MAX_MEMBER_ID;
+use metcd_core::units::{format_duration, format_size, parse_duration, parse_size};
 use toml::Value;
 
 use super::texts;

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use config::{Map, Source};
-use metcd_client::text::quoting::is_unseen;
+use metcd_client::text::escape::is_unseen;
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 use toml::{Spanned, Value};

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
 
-use metcd_client::text::units::{format_size, parse_size};
+use metcd_core::units::{format_size, parse_size};
 use serde::{Deserialize, Serialize};
 
 /// Defines an enum with a configuration name for each variant.

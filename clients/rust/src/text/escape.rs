@@ -17,6 +17,11 @@ pub fn is_unsafe(c: char) -> bool {
     c.is_control() || is_direction || is_separator || is_invisible
 }
 
+/// Returns whether the character is invisible or looks like an ASCII space.
+pub fn is_unseen(c: char) -> bool {
+    !c.is_control() && (is_unsafe(c) || c.is_whitespace() && !c.is_ascii() || matches!(c, '\u{ad}' | '\u{200c}' | '\u{200d}'))
+}
+
 /// Escapes unsafe characters and invalid UTF-8. `keep_lines` leaves newlines and tabs unchanged.
 pub fn visible(bytes: &[u8], keep_lines: bool) -> String {
     let mut out = String::with_capacity(bytes.len());

@@ -1,9 +1,7 @@
-//! The text of users: its decoding, its durations and sizes, and its escaping for terminals and shells.
+//! The text of users: its decoding, and its escaping for terminals.
 
 mod decode;
 pub mod escape;
-pub mod quoting;
-pub mod units;
 
 pub use self::decode::{Fault, InvalidText, TextReader, decode, read_file};
 

@@ -7,7 +7,6 @@ use axum::extract::State;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
-use metcd_client::text::units::read_duration_or_seconds;
 use metcd_client::v1::{self, Deleted, Grant, Lease, LeaseList, Ttl, seconds};
 use serde::{Serialize, Serializer};
 use serde_json::Value;
@@ -17,7 +16,7 @@ use super::extract::{Command, EmptyBody, FromQuery, Idempotency, LeaseId, NoQuer
 use super::json::invalid;
 use super::params::{Params, lease_id};
 use super::respond;
-use crate::api::{Api, LeaseGrant, LeaseInfo, Leases, MAX_TTL};
+use crate::api::{Api, LeaseGrant, LeaseInfo, Leases, MAX_TTL, read_duration_or_seconds};
 
 /// Returns the requested ID, or 0 if the cluster assigns it.
 fn requested_id(grant: &Grant) -> Result<u64, ApiError> {

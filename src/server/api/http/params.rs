@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use metcd_client::text::units::read_duration_or_seconds;
 use metcd_client::v1::percent;
 
 use super::error::{ApiError, Problem};
 use super::json::invalid;
+use crate::api::read_duration_or_seconds;
 
 /// The only parameter that can be repeated, as in etcd's probes.
 const EXCLUDE: &str = "exclude";

@@ -1,7 +1,7 @@
 //! Quotes the arguments of the commands that messages advise.
 
-use super::escape::{Escape, escaped, is_unsafe};
-use super::units::format_size;
+use metcd_client::text::escape::{Escape, escaped, is_unseen};
+use metcd_core::units::format_size;
 
 /// Quotes bytes as a shell argument. Uses `$'…'` (bash, zsh, ksh) for invisible characters.
 pub fn argument(bytes: &[u8]) -> String {
@@ -18,11 +18,6 @@ pub fn argument(bytes: &[u8]) -> String {
         _ => Escape::None,
     });
     format!("$'{text}'")
-}
-
-/// Returns whether the character is invisible or looks like an ASCII space.
-pub fn is_unseen(c: char) -> bool {
-    !c.is_control() && (is_unsafe(c) || c.is_whitespace() && !c.is_ascii() || matches!(c, '\u{ad}' | '\u{200c}' | '\u{200d}'))
 }
 
 /// Returns the arguments of `metcd quota set`.

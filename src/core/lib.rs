@@ -9,6 +9,7 @@
 //! | [`state`] | The state machine (step 4): commands, their execution, keys and history, users, leases, watches, reads |
 //! | [`kv_store`] | The trait `KvStore` below it, and the memory store |
 //! | [`resources`] | The rules for memory and disk space |
+//! | [`steps`] | The advised commands of an error, as data |
 //! | [`units`] | The syntax of durations and sizes |
 //! | [`testing`] | Injected bugs, a simulated link, fixtures and seeded randomness |
 
@@ -24,5 +25,6 @@ pub mod replica;
 pub mod resources;
 pub mod sender;
 pub mod state;
+pub mod steps;
 pub mod units;
 pub mod wal;

@@ -141,6 +141,7 @@ fn each_suite_belongs_to_a_crate() {
 const MODULES: &[&str] = &[
     "core/testing/mutants",
     "core/testing/random",
+    "core/steps",
     "core/units",
     "core/resources",
     "core/kv_store",

@@ -9,14 +9,17 @@ const LIST: &str = "tests/advice.md";
 fn is_advice(line: &str) -> bool {
     const BEFORE: [&str; 9] = ["\"", ": ", "; ", ", ", ". ", " or ", " and ", " then ", " first "];
     const VERBS: [&str; 7] = ["delete ", "remove ", "compact ", "erase ", "empty th", "empty it", "discard "];
-    const COMMANDS: [&str; 9] = [
+    const COMMANDS: [&str; 11] = [
         " --force",
         " --delete",
         " --batches",
         "`metcd del",
         "`metcd compact",
         "`metcd member remove",
-        "{member_remove}",
+        // The parts of `Steps`: a command, and the end of the text before it.
+        "\"member remove {",
+        ", run \"",
+        " with \"",
         "run `metcd recover",
         "} compact ",
     ];

@@ -170,6 +170,9 @@ pub struct Problem {
     pub waited_for: Option<String>,
     /// For `tls_required`: the URL at which the member serves clients.
     pub client_url: Option<String>,
+    /// The parts of `detail`, from which the command line writes the advised commands with its own flags.
+    #[doc(hidden)]
+    pub steps: Option<serde_json::Value>,
 }
 
 /// Code for error responses without problem details, which do not come from metcd.
@@ -187,6 +190,7 @@ impl Problem {
             shortage: None,
             waited_for: None,
             client_url: None,
+            steps: None,
         }
     }
 

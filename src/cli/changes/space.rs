@@ -110,7 +110,7 @@ impl Shortfall {
         let shortage = advice::details::<Shortage>(reported.details.as_ref());
         Shortfall {
             cause: format!("{} (quota_exceeded)", reported.cause),
-            remedy: shortage.map_or_else(|| advice::with_flags(&reported.remedy, flags), |shortage| shortage.remedy(commands)),
+            remedy: shortage.map_or_else(|| advice::with_note(&reported.remedy, flags), |shortage| shortage.remedy(commands)),
             can_compaction_help: reported.limit != "disk",
         }
     }
@@ -556,7 +556,7 @@ mod tests {
         assert!(
             Shortfall::of_rejection("", Some(&field), " --local")
                 .remedy
-                .contains("--local quota")
+                .contains("add --local to")
         );
     }
 }

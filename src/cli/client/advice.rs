@@ -1,16 +1,13 @@
-//! The advice of the command line. It follows from the codes and fields of a response. Where these are missing, only the commands in the
-//! text of the server change.
+//! The advice of the command line. It follows from the codes and fields of a response. Where these are missing, the text of the server
+//! stays unchanged, and a note names the flags.
 
-use clap::Subcommand as _;
 use metcd_client::remedy::{self, Remedies};
 use metcd_client::{ClientError, Problem, Shortage as Reported};
 use metcd_core::resources::{Commands, Shortage};
+use metcd_core::steps::Steps;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-
-use super::ClientCommand;
-use crate::cli::io::steps;
 
 /// The flags of this process that select the cluster.
 static FLAGS: Mutex<String> = Mutex::new(String::new());
@@ -31,24 +28,22 @@ pub(crate) fn metcd() -> String {
     format!("metcd{}", FLAGS.lock())
 }
 
-/// Adds the flags to each client command in the text of a server, because a copied command must not reach another cluster. Membership
-/// conflicts have no fields from which their commands could be written.
+/// The commands in the text of a server that work on files or start a member, and therefore take no flags of a connection.
+const LOCAL_COMMANDS: [&str; 7] = ["serve", "witness", "etcd", "recover", "snapshot", "config", "cert"];
+
+/// Returns a text whose commands are no data: a conflict of 0.9.0, the reason of `not_ready`, or a shortage of a newer release.
+/// A copied command must not reach another cluster, so a note names the flags.
 pub(crate) fn of_server(text: &str) -> String {
-    with_flags(text, &FLAGS.lock())
+    with_note(text, &FLAGS.lock())
 }
 
 /// Like [`of_server`], for the cluster that these flags select.
-pub(crate) fn with_flags(text: &str, flags: &str) -> String {
-    let (mut done, mut rest) = (String::new(), text);
-    while let Some((before, command, after)) = steps::next_command(rest) {
-        let (program, arguments) = command.split_at("`metcd".len());
-        let name = arguments.split([' ', '`']).nth(1).unwrap_or_default();
-        // A restore of a snapshot is advised for a data directory.
-        let connects = ClientCommand::has_subcommand(name) && name != "snapshot";
-        done.extend([before, program, if connects { flags } else { "" }, arguments]);
-        rest = after;
+pub(crate) fn with_note(text: &str, flags: &str) -> String {
+    let connects = |command: &str| !LOCAL_COMMANDS.iter().any(|name| command.starts_with(name));
+    if flags.is_empty() || !text.split("`metcd ").skip(1).any(connects) {
+        return text.to_owned();
     }
-    done + rest
+    format!("{text}. To reach the same cluster, add{flags} to each client command")
 }
 
 /// Returns the value in a field of details, unless it is missing or comes from a newer release.
@@ -85,6 +80,9 @@ pub(crate) fn of_error(error: &ClientError, commands: Commands<'_>) -> String {
 
 fn detail(problem: &Problem, commands: Commands<'_>) -> String {
     let (metcd, detail) = (commands.metcd, &problem.detail);
+    if let Some(steps) = details::<Steps>(problem.steps.as_ref()) {
+        return steps.message(metcd);
+    }
     match (problem.code.as_str(), problem.waited_for.as_deref()) {
         ("quota_exceeded", _) => of_shortage(detail, problem.shortage.as_ref(), commands),
         ("no_leader", _) => format!(
@@ -143,9 +141,26 @@ mod tests {
     }
 
     #[test]
-    fn only_client_commands_of_a_server_get_the_flags() {
-        let text = |flags| format!("`metcd serve`, `metcd{flags} du` or `metcd{flags} quota set '`metcd du`' 2B`");
-        assert_eq!(with_flags(&text(""), " --local"), text(" --local"));
+    fn the_commands_of_a_conflict_come_from_its_steps() {
+        let steps = json!([{"text": "the name `metcd du` is taken: run ", "command": "member remove 4"}, {"text": " first"}]);
+        let problem = json!({"status": 409, "code": "member_exists", "detail": "any wording", "steps": steps});
+        let commands = Commands {
+            metcd: "metcd --local=c",
+            ..Commands::PLAIN
+        };
+        assert_eq!(
+            of_error(&ClientError::Refused(serde_json::from_value(problem).unwrap()), commands),
+            "the name `metcd du` is taken: run `metcd --local=c member remove 4` first (member_exists)"
+        );
+    }
+
+    #[test]
+    fn a_client_command_without_steps_gets_a_note_with_the_flags() {
+        let text = "run `metcd serve` or `metcd member remove 4`";
+        let expected = format!("{text}. To reach the same cluster, add --local to each client command");
+        assert_eq!(with_note(text, " --local"), expected);
+        assert_eq!(with_note(text, ""), text);
+        assert_eq!(with_note("run `metcd serve`", " --local"), "run `metcd serve`");
     }
 
     #[test]

@@ -7,6 +7,6 @@ pub(super) mod output;
 pub(super) mod paths;
 pub(super) mod process;
 pub(super) mod signals;
-pub(crate) mod steps;
+mod steps;
 pub(super) mod verbatim;
 pub(super) mod watchdog;

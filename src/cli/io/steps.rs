@@ -31,7 +31,7 @@ pub(super) fn lines(message: &str) -> Vec<String> {
 }
 
 /// Splits a text around its first command. A quoted argument can contain a backtick.
-pub(crate) fn next_command(text: &str) -> Option<(&str, &str, &str)> {
+fn next_command(text: &str) -> Option<(&str, &str, &str)> {
     let (before, rest) = text.split_at(text.find(COMMAND_START)?);
     let (mut is_quoted, mut has_escapes, mut is_escaped, mut previous) = (false, true, false, ' ');
     for (at, c) in rest.char_indices().skip(1) {

@@ -10,7 +10,7 @@
 //! A member *has the data* if it does not lag, and has all entries from before the request and all entries that a witness has skipped.
 
 use super::LeaderError;
-use super::request::{conflict, member_remove};
+use super::request::{advise_removal, conflict, conflict_with};
 use crate::state::command::MembershipChange;
 use crate::state::outcome::ConflictCode;
 
@@ -19,8 +19,7 @@ use crate::state::outcome::ConflictCode;
 pub(super) enum Objection {
     #[error(
         "member {new} is a witness and cannot replace member {old}, which stores data. Start the new member with `metcd serve` and \
-         an empty data directory. If the witness has already joined, first remove it with {}",
-        member_remove(*.new)
+         an empty data directory. If the witness has already joined, first remove it"
     )]
     WitnessForData { new: u64, old: u64 },
     #[error(
@@ -46,7 +45,14 @@ impl Objection {
 
 impl From<Objection> for LeaderError {
     fn from(objection: Objection) -> LeaderError {
-        conflict(ConflictCode::UnsafeChange, objection.to_string())
+        match objection {
+            Objection::WitnessForData { new, .. } => {
+                conflict_with(ConflictCode::UnsafeChange, advise_removal(format!("{objection} with "), new, ""))
+            }
+            Objection::WitnessMajority { .. } | Objection::Behind(_) | Objection::StillNeeded { .. } => {
+                conflict(ConflictCode::UnsafeChange, objection.to_string())
+            }
+        }
     }
 }
 
@@ -165,9 +171,9 @@ mod tests {
 
     #[test]
     fn advised_removal_has_the_id_for_both_command_lines() {
-        let message = WitnessForData { new: 27, old: 1 }.to_string();
+        let message = LeaderError::from(WitnessForData { new: 27, old: 1 }).to_string();
         assert!(
-            message.ends_with("`metcd member remove 27` (`etcdctl member remove 1b`)"),
+            message.ends_with("first remove it with `metcd member remove 27` (`etcdctl member remove 1b`)"),
             "{message}"
         );
     }

@@ -11,13 +11,14 @@ use std::task::{Poll, ready};
 use super::change::PendingConfChange;
 use super::copies::Objection;
 use super::reconcile::{Unfit, check_learner};
-use super::request::{conflict, member_remove};
+use super::request::{advise_removal, conflict, conflict_with};
 use super::transfer::{RESPONSE_MARGIN_MS, TARGET_RESPONSE_MS, Transfer};
 use super::{LeaderError, LeaderReply, LeaderRequest, NewMember, Replica};
 use crate::replica::MAX_MEMBER_ID;
 use crate::state::StateReader;
 use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
 use crate::state::outcome::ConflictCode;
+use crate::steps::Steps;
 
 /// Time without a response after which a voter counts as unreachable. A live voter responds within one heartbeat interval.
 const UNREACHABLE_AFTER_MS: u64 = 1_000;
@@ -242,7 +243,7 @@ impl<F> Replica<F> {
         if let Some(there) = members.iter().find(is_it) {
             return match difference(there, member) {
                 None => Ok((there.id, true)),
-                Some(detail) => Err(conflict(ConflictCode::MemberExists, detail)),
+                Some(steps) => Err(conflict_with(ConflictCode::MemberExists, steps)),
             };
         }
         // No peer can respond there, and an unreachable voter can cause a quorum loss. The comparison is literal, because `localhost`
@@ -267,28 +268,45 @@ impl<F> Replica<F> {
     }
 }
 
+/// Appends the request and the command that remove a member.
+fn with_removal(cause: &str, id: u64) -> Steps {
+    Steps::new(
+        format!("{cause} with DELETE /members/{id} or "),
+        format!("member remove {id}"),
+        String::new(),
+    )
+}
+
 /// Describes the conflict between an existing member and the member to add. Returns `None` if they match.
-fn difference(there: &MemberRecord, member: &NewMember) -> Option<String> {
+fn difference(there: &MemberRecord, member: &NewMember) -> Option<Steps> {
     let same_id = member.id.is_none_or(|id| id == there.id);
     let same_place = there.peer_url == member.peer_url;
     let same_disk = member
         .incarnation
         .is_none_or(|incarnation| there.incarnation == 0 || there.incarnation == incarnation);
-    let (id, url, member_remove) = (there.id, &there.peer_url, member_remove(there.id));
+    let (id, url) = (there.id, &there.peer_url);
     match (same_id, same_place) {
         (true, true) if same_disk => None,
-        (true, true) => Some(format!(
-            "member {id} at {url} is bound to another data directory: remove it first with {member_remove}, then add it with a new ID"
+        (true, true) => {
+            let cause = format!("member {id} at {url} is bound to another data directory: remove it first with ");
+            Some(advise_removal(cause, id, ", then add it with a new ID"))
+        }
+        (true, false) => Some(Steps::new(
+            format!(
+                "member {id} already exists with the address {url}. Give the new member an unused ID. If it replaces member {id}, instead \
+                 run "
+            ),
+            format!("member replace {id} {}", member.peer_url),
+            ", and start it with the ID that this command assigns".to_owned(),
         )),
-        (true, false) => Some(format!(
-            "member {id} already exists with the address {url}. Give the new member an unused ID. If it replaces member {id}, instead run \
-             `metcd member replace {id} {}`, and start it with the ID that this command assigns",
-            member.peer_url
-        )),
-        (false, _) => Some(format!(
-            "the address {url} belongs to member {id}. If that member is lost, run {member_remove}, then add or start the new \
-             member again. Otherwise use another address"
-        )),
+        (false, _) => {
+            let cause = format!("the address {url} belongs to member {id}. If that member is lost, run ");
+            Some(advise_removal(
+                cause,
+                id,
+                ", then add or start the new member again. Otherwise use another address",
+            ))
+        }
     }
 }
 
@@ -568,14 +586,9 @@ impl<F> Replica<F> {
         let is_new = |member: &&MemberRecord| Some(member.id) == add.id || member.peer_url == add.peer_url;
         if let Some(other) = members.iter().find(|member| member.replaces == remove && !is_new(member)) {
             // Two voters would be added and only one removed.
-            return Err(conflict(
-                ConflictCode::ChangeInProgress,
-                format!(
-                    "member {0} at {1} is already replacing member {remove}. Wait for that replacement, or cancel it with DELETE \
-                     /members/{0} or `metcd member remove {0}`",
-                    other.id, other.peer_url
-                ),
-            ));
+            let (id, url) = (other.id, &other.peer_url);
+            let cause = format!("member {id} at {url} is already replacing member {remove}. Wait for that replacement, or cancel it");
+            return Err(conflict_with(ConflictCode::ChangeInProgress, with_removal(&cause, id)));
         }
         let voters = self.core.view().voters;
         let Some(&MemberRecord { id, replaces, .. }) = members.iter().find(is_new) else {
@@ -586,22 +599,17 @@ impl<F> Replica<F> {
         if replaces == remove || !voters.contains(&id) || voters.len().is_multiple_of(2) {
             return Ok(());
         }
-        Err(conflict(
-            ConflictCode::MemberExists,
-            match add.id {
-                Some(given) if given == id => {
-                    format!(
-                        "member {id} is already a voter and cannot be a replacement. Specify a new ID, or remove {remove} with DELETE \
-                         /members/{remove} or `metcd member remove {remove}`"
-                    )
-                }
-                _ => format!(
-                    "the address {} belongs to member {id}, which is already a voter and cannot be a replacement. Specify the \
-                     address of the new member, or remove {remove} with DELETE /members/{remove} or `metcd member remove {remove}`",
-                    add.peer_url
-                ),
-            },
-        ))
+        let cause = match add.id {
+            Some(given) if given == id => {
+                format!("member {id} is already a voter and cannot be a replacement. Specify a new ID, or remove {remove}")
+            }
+            _ => format!(
+                "the address {} belongs to member {id}, which is already a voter and cannot be a replacement. Specify the \
+                 address of the new member, or remove {remove}",
+                add.peer_url
+            ),
+        };
+        Err(conflict_with(ConflictCode::MemberExists, with_removal(&cause, remove)))
     }
 
     /// Fails if the new member is already replacing a different member.

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::consensus::PeerProgress;
 use crate::state::outcome::ConflictCode;
+use crate::steps::Steps;
 
 /// A member to add.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,7 +85,13 @@ pub enum LeaderError {
     Timeout,
     /// The request conflicts with the cluster's state (409).
     #[error("{detail}")]
-    Conflict { code: ConflictCode, detail: String },
+    Conflict {
+        code: ConflictCode,
+        detail: String,
+        /// The parts of `detail`, if it advises a command. A leader of 0.9.0 sends none.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        steps: Option<Box<Steps>>,
+    },
     /// The member does not exist (404).
     #[error("there is no member {id}")]
     MemberNotFound { id: u64 },
@@ -115,12 +122,22 @@ pub(super) fn map_retry_result(request: &LeaderRequest, result: Result<LeaderRep
 }
 
 pub(super) fn conflict(code: ConflictCode, detail: String) -> LeaderError {
-    LeaderError::Conflict { code, detail }
+    LeaderError::Conflict { code, detail, steps: None }
 }
 
-/// Returns the advised removal for both command lines, because the leader does not know that of a joining member.
-pub(super) fn member_remove(id: u64) -> String {
-    format!("`metcd member remove {id}` (`etcdctl member remove {id:x}`)")
+/// Returns a conflict whose message advises a command.
+pub(super) fn conflict_with(code: ConflictCode, steps: Steps) -> LeaderError {
+    let (detail, steps) = (steps.message("metcd"), Some(Box::new(steps)));
+    LeaderError::Conflict { code, detail, steps }
+}
+
+/// Advises a removal for both command lines, because the leader does not know that of a joining member.
+pub(super) fn advise_removal(cause: String, id: u64, rest: &str) -> Steps {
+    Steps::new(
+        cause,
+        format!("member remove {id}"),
+        format!(" (`etcdctl member remove {id:x}`){rest}"),
+    )
 }
 
 /// A leader request from a client of this member.
@@ -151,6 +168,7 @@ mod tests {
         let unsafe_change = Err(LeaderError::Conflict {
             code: ConflictCode::UnsafeChange,
             detail: String::new(),
+            steps: None,
         });
         assert_eq!(
             map_retry_result(&LeaderRequest::Promote { id: 2 }, unsafe_change.clone()),

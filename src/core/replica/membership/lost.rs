@@ -13,7 +13,7 @@ use std::task::{Poll, ready};
 
 use super::{Addition, Step};
 use crate::replica::change::PendingConfChange;
-use crate::replica::request::{conflict, member_remove};
+use crate::replica::request::{advise_removal, conflict, conflict_with};
 use crate::replica::{LeaderError, LeaderReply, NewMember, Replica};
 use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
 use crate::state::outcome::ConflictCode;
@@ -123,9 +123,13 @@ fn plan(new: &NewMember, members: &[MemberRecord], voters: &[u64]) -> Result<Pla
         .filter(|member| member.replaces != 0)
         .partition(|member| member.bound_by_url);
     if let Some(new) = manual.iter().find(|member| member.replaces == old) {
-        let (id, member_remove) = (new.id, member_remove(new.id));
-        let detail = format!("member {id} is already replacing member {old}: start it, or cancel with {member_remove}");
-        return Err(conflict(ConflictCode::ChangeInProgress, detail));
+        let id = new.id;
+        let steps = advise_removal(
+            format!("member {id} is already replacing member {old}: start it, or cancel with "),
+            id,
+            "",
+        );
+        return Err(conflict_with(ConflictCode::ChangeInProgress, steps));
     }
     Ok(automatic.first().map_or(Plan::Replace(old), |pending| Plan::Await {
         lost: old,

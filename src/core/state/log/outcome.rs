@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 pub use super::auth_outcome::{AuthDone, AuthError, Needed};
+use crate::steps::Steps;
 
 /// The result of one command.
 #[derive(Debug, Clone, PartialEq)]
@@ -195,6 +196,8 @@ pub enum CommandError {
         code: ConflictCode,
         /// The error message.
         detail: String,
+        /// The parts of the message, if it advises a command.
+        steps: Option<Box<Steps>>,
     },
     /// Authentication, authorization or a change of users, roles or tokens failed.
     Auth(AuthError),

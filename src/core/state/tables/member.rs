@@ -33,7 +33,7 @@ pub(in crate::state) struct Members {
 /// Rejects a membership change.
 pub(in crate::state) fn conflict(code: ConflictCode, detail: impl Into<String>) -> Result<(), CommandError> {
     let detail = detail.into();
-    Err(CommandError::Conflict { code, detail })
+    Err(CommandError::Conflict { code, detail, steps: None })
 }
 
 impl Members {

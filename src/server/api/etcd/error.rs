@@ -62,7 +62,7 @@ fn as_in_etcd(rejection: RequestError) -> Status {
         RequestError::State(CommandError::LeaseNotFound { .. }) => known(Code::NotFound, "requested lease not found"),
         RequestError::State(CommandError::LeaseExists { .. }) => known(Code::FailedPrecondition, "lease already exists"),
         RequestError::State(CommandError::MemberNotFound { .. }) => known(Code::NotFound, "member not found"),
-        RequestError::State(CommandError::Conflict { code, detail }) => conflict(code, &detail),
+        RequestError::State(CommandError::Conflict { code, detail, .. }) => conflict(code, &detail),
         RequestError::TooManyOperations { .. }
         | RequestError::TooManyRangeOperations { .. }
         | RequestError::TooManyRangeComparisons { .. }

@@ -10,7 +10,7 @@ use super::advice;
 use super::error::{ApiError, Problem};
 use super::objects::LockEntry;
 use super::ops::responses;
-use crate::api::{RequestError, TimeoutCause, Unavailable};
+use crate::api::{CommandError, RequestError, Steps, TimeoutCause, Unavailable};
 
 #[derive(Serialize)]
 struct Document<'a> {
@@ -34,6 +34,8 @@ struct Document<'a> {
     shortage: Option<Shortage>,
     #[serde(skip_serializing_if = "Option::is_none")]
     waited_for: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    steps: Option<&'a Steps>,
     #[serde(flatten)]
     health: Option<Unhealthy<'a>>,
 }
@@ -59,6 +61,7 @@ impl<'a> Document<'a> {
             waiter: None,
             shortage: None,
             waited_for: None,
+            steps: None,
             health: None,
         };
         if is_write {
@@ -77,6 +80,9 @@ impl<'a> Document<'a> {
                 TimeoutCause::Behind => Some("revision"),
                 TimeoutCause::Command | TimeoutCause::Result | TimeoutCause::Leader | TimeoutCause::Here | TimeoutCause::Read => None,
             };
+        }
+        if let Problem::Refused(RequestError::State(CommandError::Conflict { steps, .. })) = &error.problem {
+            document.steps = steps.as_deref();
         }
         if error.health {
             document.health = Some(Unhealthy {
@@ -104,7 +110,6 @@ mod tests {
     use http::HeaderValue;
 
     use super::*;
-    use crate::api::CommandError;
 
     fn body(error: ApiError, mutation: bool) -> serde_json::Value {
         serde_json::to_value(Document::new(&error, mutation, &error.problem.detail())).unwrap()

@@ -227,7 +227,7 @@ impl From<LeaderError> for FailedRequest {
         match error {
             LeaderError::NoLeader => RequestError::Unavailable(Unavailable::NoLeader),
             LeaderError::Timeout => RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Leader)),
-            LeaderError::Conflict { code, detail } => RequestError::State(CommandError::Conflict { code, detail }),
+            LeaderError::Conflict { code, detail, steps } => RequestError::State(CommandError::Conflict { code, detail, steps }),
             LeaderError::MemberNotFound { id } => RequestError::State(CommandError::MemberNotFound { id }),
             LeaderError::LeaseNotFound { id } => RequestError::State(CommandError::LeaseNotFound { id }),
             LeaderError::Invalid(detail) => RequestError::Invalid(detail),

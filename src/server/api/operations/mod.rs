@@ -125,6 +125,7 @@ pub(crate) use metcd_core::state::outcome::{
 pub(crate) use metcd_core::state::reader::{IdempotencyLimit, LeaseInfo, RangePage, RangeQuery};
 pub(crate) use metcd_core::state::usage::UsageQuery;
 pub(crate) use metcd_core::state::watch::{Changes, Encoded, Event, EventKind, PrevValues, RevisionEvents, WatchFilter, WatchMark};
+pub(crate) use metcd_core::steps::Steps;
 pub(crate) use metcd_core::units::read_duration_or_seconds;
 use metcd_setup::config::Config;
 

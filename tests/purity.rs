@@ -73,7 +73,7 @@ const WALL_CLOCK_USERS: &[(&str, &str)] = &[
         "the age of an idle session, including a suspension of the machine",
     ),
     ("server/listener/date.rs", "the Date header"),
-    ("cli/keys/undo.rs", "the time until which an undo works, for messages"),
+    ("cli/changes/undo.rs", "the time until which an undo works, for messages"),
     ("cli/import/input.rs", "detects a write during the read, by equal times only"),
     ("cli/keys/holder.rs", "the acquisition time of a lock, for messages"),
     (

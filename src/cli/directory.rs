@@ -12,20 +12,8 @@ use metcd_client::text::BOM;
 use super::CliError;
 use super::changes::compare::State;
 use super::changes::show::Keys;
-use super::client::args::prefix_flag;
-use super::export::{Unit, progress};
 use super::io::output::argument;
-
-/// Rejects a prefix such as `app`, which also selects `app2/`.
-pub(super) fn check_prefix(prefix: &[u8]) -> Result<(), CliError> {
-    if String::from_utf8_lossy(prefix).ends_with(char::is_alphanumeric) {
-        let (typed, meant) = (argument(prefix), prefix_flag(&[prefix, b"/"].concat()));
-        return Err(CliError::Usage(format!(
-            "the prefix {typed} includes its neighbors: end it with a separator, as in {meant}"
-        )));
-    }
-    Ok(())
-}
+use super::io::progress::{Unit, progress};
 
 /// Returns the value of a text file of one line, if the file also has a line ending or a byte-order mark.
 pub(super) fn trimmed_setting(file: &[u8]) -> Option<&[u8]> {

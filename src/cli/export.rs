@@ -1,4 +1,4 @@
-//! `metcd export` and the progress bars.
+//! `metcd export`.
 //!
 //! An export has the JSON lines format of `GET /v1/kv` with `Accept: application/x-ndjson`. The last line contains the number of keys, so
 //! that truncation can be detected. A key that was written with a TTL also has the field `ttl`, with its remaining seconds.
@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_util::future::try_join_all;
-use indicatif::ProgressBar;
 use metcd_client::v1::lock_of_entry;
 use metcd_client::{Client, ClientError, GetOptions, KeyValue, Range};
 use metcd_setup::config::expand_home;
@@ -19,10 +18,11 @@ use serde_json::json;
 
 use super::changes::compare::{State, list_at};
 use super::client::Session;
-use super::client::args::{PrefixFlag, warn_of_unmatched_wildcard};
+use super::client::args::{PrefixFlag, check_prefix, warn_of_unmatched_wildcard};
 use super::io::atomic_file::AtomicFile;
-use super::io::output::{json_text, progress_bar};
+use super::io::output::json_text;
 use super::io::process::unless_interrupted;
+use super::io::progress::{Unit, progress};
 use super::{CliError, directory};
 
 /// Limits of the keys that wait while their leases are read concurrently.
@@ -58,7 +58,7 @@ pub(crate) async fn export(session: &Session, args: &ExportArgs) -> Result<(), C
         let Range::Prefix(prefix) = args.prefix.or_all(args.begins.as_ref())? else {
             return Ok(());
         };
-        directory::check_prefix(&prefix)?;
+        check_prefix(&prefix)?;
         let (keys, revision) = State::at(session, &prefix, args.revision).await?;
         let count = unless_interrupted(directory::write(root, &prefix, keys)).await?;
         warn_of_unmatched_wildcard(&Range::Prefix(prefix), count);
@@ -220,53 +220,4 @@ async fn expiry(client: &Client, id: u64) -> Result<Expiry, ClientError> {
         (true, ttl) if ttl > 0.0 => Expiry::In(ttl),
         (true, _) => Expiry::Ended,
     })
-}
-
-/// The unit of a progress bar.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unit {
-    Bytes,
-    /// The total is an estimate.
-    EstimatedBytes,
-    Keys,
-}
-
-impl Unit {
-    fn template(self, is_total_known: bool) -> &'static str {
-        match (self, is_total_known) {
-            (Self::Bytes, true) => "{prefix} {wide_bar} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec} {eta}",
-            (Self::EstimatedBytes, true) => {
-                "{prefix} {wide_bar} {binary_bytes} of about {binary_total_bytes}, {binary_bytes_per_sec} {eta}"
-            }
-            (Self::Bytes | Self::EstimatedBytes, false) => "{prefix} {spinner} {binary_bytes}, {binary_bytes_per_sec}",
-            (Self::Keys, true) => "{prefix} {wide_bar} {pos} of {len} keys, {per_sec} {eta}",
-            (Self::Keys, false) => "{prefix} {spinner} {pos} keys, {per_sec}",
-        }
-    }
-}
-
-/// Creates a progress bar that is shown if stderr is a terminal. A total of 0 gives a spinner.
-pub(crate) fn progress(name: &str, unit: Unit, total: u64) -> ProgressBar {
-    progress_bar(name, (total > 0).then_some(total), unit.template(total > 0))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn progress_has_units() {
-        for (unit, known, needed) in [
-            (Unit::Bytes, true, "{binary_total_bytes}"),
-            (Unit::Bytes, false, "{binary_bytes}"),
-            (Unit::EstimatedBytes, true, "of about {binary_total_bytes}"),
-            (Unit::EstimatedBytes, false, "{binary_bytes}"),
-            (Unit::Keys, true, " keys"),
-            (Unit::Keys, false, " keys"),
-        ] {
-            let template = unit.template(known);
-            assert!(template.contains(needed), "{template}");
-            assert!(indicatif::ProgressStyle::with_template(template).is_ok(), "{template}");
-        }
-    }
 }

@@ -9,6 +9,7 @@ mod bench;
 mod cert;
 mod changes;
 mod client;
+mod commands;
 mod config;
 mod deliver;
 mod directory;
@@ -79,7 +80,7 @@ enum Command {
     )]
     Config(config::ConfigCommand),
     #[command(flatten)]
-    Client(client::ClientCommand),
+    Client(commands::ClientCommand),
     /// Create and inspect TLS certificates and peer secrets.
     #[command(
         subcommand,
@@ -139,7 +140,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let served = matches!(&parsed, Ok(cli) if matches!(cli.command, Command::Serve(_) | Command::Witness(_)));
     let result = match parsed {
         Ok(mut cli) => {
-            if let Command::Client(client::ClientCommand::Put(put)) = &mut cli.command {
+            if let Command::Client(commands::ClientCommand::Put(put)) = &mut cli.command {
                 put.detect_literal(&args);
             }
             let result = run(&cli).map_err(|error| io::paths::explain_at_sign(error, &args));
@@ -194,7 +195,7 @@ fn run(cli: &Cli) -> Result<(), CliError> {
         Command::Etcd { flags } => etcd::run(flags),
         Command::Config(command) => config::run(command),
         Command::Cert(command) => cert::run(&cli.client, command),
-        Command::Client(command) => client::run(&cli.client, command),
+        Command::Client(command) => commands::run(&cli.client, command),
         Command::Recover(args) => backup::offline::recover(args),
         Command::Wal(command) => inspect_wal(command),
         Command::Version => version(cli.client.format()),

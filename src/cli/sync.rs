@@ -18,17 +18,16 @@ use metcd_setup::config::MAX_VALUE_BYTES;
 
 use super::changes::batch::{Batch, BatchWriter, KeyResult, Write};
 use super::changes::compare::{Difference, State, compare};
+use super::changes::consent::confirm_prefix;
 use super::changes::guard::{Attempt, PrefixGuard, restore_command};
 use super::changes::show::{Effect, Keys, Report};
 use super::changes::space::Space;
+use super::changes::undo::{self, Deadline};
 use super::client::Session;
-use super::client::args::{bytes, warn_of_wildcard};
-use super::export::{Unit, progress};
+use super::client::args::{bytes, check_prefix, warn_of_wildcard};
 use super::import::{FileArgs, InputArgs, Unread};
-use super::io::output::{Format, warn};
-use super::keys::consent::confirm_prefix;
-use super::keys::kv::shortened;
-use super::keys::undo::{self, Deadline};
+use super::io::output::{Format, shortened, warn};
+use super::io::progress::{Unit, progress};
 use super::{CliError, directory};
 
 /// Number of comparisons before a busy prefix is an error.
@@ -78,7 +77,7 @@ pub(crate) struct SyncArgs {
 
 pub(crate) async fn run(session: &Session, args: &SyncArgs) -> Result<(), CliError> {
     let (prefix, is_dry) = (bytes(&args.prefix), args.dry_run || args.check);
-    directory::check_prefix(prefix)?;
+    check_prefix(prefix)?;
     warn_of_wildcard(prefix);
     confirm_prefix(prefix, args.yes || is_dry, "lets the sync delete each key of the cluster")?;
     let (mut source, unread) = args.input.read_source(prefix, &args.files)?;

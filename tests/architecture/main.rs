@@ -178,7 +178,30 @@ const MODULES: &[&str] = &[
     "server/api/router",
     "server/startup",
     "server/fuzzing",
-    "cli",
+    "cli/error",
+    "cli/io",
+    "cli/shell/words",
+    "cli/client",
+    "cli/changes",
+    "cli/directory",
+    "cli/export",
+    "cli/serve",
+    "cli/config",
+    "cli/cert",
+    "cli/wal",
+    "cli/bench",
+    "cli/deliver",
+    "cli/backup",
+    "cli/admin",
+    "cli/keys",
+    "cli/import",
+    "cli/sync",
+    "cli/etcd",
+    "cli/usage",
+    "cli/shell",
+    "cli/commands",
+    "cli/usage/help",
+    "cli/mod",
     "fuzzing",
 ];
 
@@ -243,6 +266,35 @@ fn modules_import_only_lower_layers() {
     let layer = |file: &str| MODULES.iter().position(|module| *module == module_of(file));
     let upward: Vec<_> = imports_of("").filter(|(file, imported)| layer(imported) > layer(file)).collect();
     assert!(upward.is_empty(), "these files import a higher layer: {upward:#?}");
+}
+
+/// Returns the largest set of files in which each file imports all others, directly or through further files.
+fn largest_cycle<'a>(imports: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> BTreeSet<&'a str> {
+    let reachable_from = |file: &'a str| {
+        let (mut found, mut pending) = (BTreeSet::new(), vec![file]);
+        while let Some(next) = pending.pop() {
+            pending.extend(imports.get(next).into_iter().flatten().filter(|imported| found.insert(**imported)));
+        }
+        found
+    };
+    let reachable = BTreeMap::from_iter(imports.keys().map(|file| (*file, reachable_from(file))));
+    let cycles = reachable.iter().map(|(file, others)| {
+        let leads_back = |other: &&str| reachable.get(other).is_some_and(|found| found.contains(file));
+        BTreeSet::from_iter(others.iter().copied().filter(leads_back))
+    });
+    cycles.max_by_key(BTreeSet::len).unwrap_or_default()
+}
+
+/// The layers only separate the groups. A file in a cycle cannot be read without all other files of that cycle.
+#[test]
+fn no_cycle_of_the_command_line_exceeds_ten_files() {
+    let example = [("a", "b"), ("b", "c"), ("c", "a"), ("d", "a"), ("e", "f")].map(|(file, imported)| (file, [imported].into()));
+    assert_eq!(largest_cycle(&example.into()), ["a", "b", "c"].into());
+
+    let mut imports = IMPORTS.clone();
+    imports.retain(|file, _| file.starts_with("cli/"));
+    let cycle = largest_cycle(&imports);
+    assert!(cycle.len() <= 10, "these files import each other: {cycle:#?}");
 }
 
 /// A number does not show whether its branch serves stored data or an old peer.

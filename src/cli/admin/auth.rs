@@ -10,11 +10,11 @@ use metcd_core::state::command::KeySpan;
 use serde_json::{Value, json};
 
 use super::password;
+use crate::cli::changes::consent;
 use crate::cli::client::args::{self, PrefixFlag, bytes, duration, prefix_flag, warn_of_wildcard};
 use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{self, Format, argument, hint, warn};
 use crate::cli::io::verbatim::Verbatim;
-use crate::cli::keys::consent;
 use crate::cli::{CliError, print};
 
 /// Name of the administrator role and of the first administrator.

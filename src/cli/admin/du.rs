@@ -3,11 +3,10 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Args;
+use metcd_client::Range;
 use metcd_client::v1::usage::{Amount, Usage, UsageQuery};
-use metcd_client::{ClientError, Range};
 use metcd_core::state::usage::{self, UsageTally};
 use metcd_server::api::{usage_query, usage_response};
 use metcd_storage::snapshot::etcd::{EtcdFile, Import, is_etcd_file};
@@ -18,9 +17,6 @@ use crate::cli::backup::offline::{SnapshotInput, unusable, unusable_etcd_file};
 use crate::cli::client::Session;
 use crate::cli::client::args::{PrefixFlag, bytes, warn_of_unmatched_wildcard};
 use crate::cli::io::output::{self, Format, Table, size, visible};
-
-/// Default time limit. The scan of a large store on disk takes longer than other requests.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The selection of keys in `du` and `top`.
 #[derive(Debug, Args)]
@@ -78,7 +74,7 @@ pub(crate) async fn run(session: &Session, args: &DuArgs) -> Result<(), CliError
         return run_offline(args, file, session.format);
     }
     let query = args.grouping.query(args.depth, args.limit)?;
-    let usage = of_cluster(session, &query).await?;
+    let usage = session.usage(&query).await?;
     if usage.total.bytes() == 0 && Path::new(OsStr::from_bytes(&query.prefix)).is_file() {
         output::warn("warning: no key has this prefix. To read the file with this name, use --snapshot FILE");
     }
@@ -123,11 +119,6 @@ fn show(query: UsageQuery, usage: &Usage, format: Format) -> Result<(), CliError
         output::warn(&format!("smaller entries omitted: {}. {remedy} to see more", usage.omitted));
     }
     Ok(())
-}
-
-pub(in crate::cli) async fn of_cluster(session: &Session, query: &UsageQuery) -> Result<Usage, ClientError> {
-    let client = session.client.clone().with_timeout(session.timeout.unwrap_or(SCAN_TIMEOUT));
-    client.usage(query).await
 }
 
 fn of_file(file: &Path, query: UsageQuery) -> Result<Usage, CliError> {

@@ -10,10 +10,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::cli::CliError;
+use crate::cli::changes::consent;
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, warn_of_wildcard};
 use crate::cli::io::output::{self, Format, Table, size, visible};
-use crate::cli::keys::consent;
 
 /// `metcd quota …`
 #[derive(Debug, Subcommand)]

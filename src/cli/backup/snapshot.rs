@@ -14,10 +14,10 @@ use metcd_storage::snapshot::{SnapshotMeta, tally_file, verify_checksums};
 use super::offline::{self, SnapshotInput};
 use crate::cli::CliError;
 use crate::cli::client::Session;
-use crate::cli::export::{Unit, progress};
 use crate::cli::io::atomic_file::AtomicFile;
 use crate::cli::io::output::{self, Format};
 use crate::cli::io::process::unless_interrupted;
+use crate::cli::io::progress::{Unit, progress};
 
 /// `metcd snapshot …`
 #[derive(Debug, Subcommand)]

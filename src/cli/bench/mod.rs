@@ -28,6 +28,7 @@ use self::load::{Base, Live, Plan};
 use self::report::Tally;
 use super::client::{ClientArgs, runtime};
 use super::io::output::{self, Format, bold};
+use super::io::progress::progress_bar;
 use super::{CliError, print};
 
 /// Refresh interval of the progress bar.
@@ -176,7 +177,7 @@ fn bar(name: &str, total: Duration) -> ProgressBar {
     } else {
         "{prefix} {wide_bar} {msg}"
     };
-    output::progress_bar(name, Some(total.as_millis() as u64), template)
+    progress_bar(name, Some(total.as_millis() as u64), template)
 }
 
 fn draw(bar: &ProgressBar, live: &Live, start: Instant, finished: &std::sync::mpsc::Receiver<()>) {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use metcd_client::{Client, ClientError, Compare, CompareOp, Condition, KeyValue, Op, Outcome, PutOptions, Txn, TxnResponse};
 use metcd_server::api::MAX_KEY_BYTES;
+use metcd_setup::config::MAX_VALUE_BYTES;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::compare::read_keys;
@@ -51,6 +52,11 @@ impl Change {
             Self::Delete => None,
         }
     }
+}
+
+/// Whether the maximum of `limits.max_value_bytes` admits a change.
+pub(in crate::cli) fn can_fit(key: &[u8], change: &Change) -> bool {
+    key.len() <= MAX_KEY_BYTES && change.value().is_none_or(|value| value.len() as u64 <= MAX_VALUE_BYTES)
 }
 
 /// A change of one key.

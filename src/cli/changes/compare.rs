@@ -8,7 +8,7 @@ use super::batch::{Change, Write};
 use super::guard::keys_between;
 use super::show::Effect;
 use crate::cli::client::Session;
-use crate::cli::export::{Unit, progress};
+use crate::cli::io::progress::{Unit, progress};
 
 /// A key in two states. It exists in at least one of them.
 pub(in crate::cli) struct Difference {

@@ -11,10 +11,10 @@ use metcd_setup::config::{MAX_REQUEST_BYTES, MAX_TXN_OPS};
 use super::batch::{Write, is_too_large};
 use super::show::Effect;
 use super::space::Shortfall;
+use super::undo;
 use crate::cli::CliError;
 use crate::cli::client::Session;
 use crate::cli::io::output::warn;
-use crate::cli::keys::undo;
 
 /// The shape of a nested guard. The lists on one path share `limits.max_txn_ops`, and 100,000 comparisons take 56 of it.
 const LEAF_COMPARISONS: usize = 32;

@@ -4,8 +4,10 @@
 
 pub(super) mod batch;
 pub(super) mod compare;
+pub(super) mod consent;
 pub(super) mod guard;
 mod hunks;
 pub(super) mod moment;
 pub(super) mod show;
 pub(super) mod space;
+pub(super) mod undo;

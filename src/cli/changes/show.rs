@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use super::batch::Write;
 use super::compare::Difference;
 use super::hunks::hunks;
+use super::undo::{self, Deadline};
 use crate::cli::client::Session;
 use crate::cli::io::output::{Format, argument, colours, print_styled, visible, warn};
-use crate::cli::keys::undo::{self, Deadline};
 use crate::cli::{CliError, print};
 
 /// Number of keys that a message names.

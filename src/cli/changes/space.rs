@@ -19,7 +19,6 @@ use metcd_server::quoting::quota_arguments;
 use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Write};
-use crate::cli::admin::du;
 use crate::cli::client::{Session, advice};
 use crate::cli::io::output::{argument, size, warn};
 
@@ -439,7 +438,7 @@ async fn live_bytes_of_store(session: &Session) -> u64 {
         depth: 0,
         ..Usage::overview()
     };
-    du::of_cluster(session, &query).await.map_or(0, |usage| usage.total.live_bytes)
+    session.usage(&query).await.map_or(0, |usage| usage.total.live_bytes)
 }
 
 impl Limit {
@@ -494,7 +493,7 @@ impl Limit {
             limit: UsageQuery::MAX_LIMIT as usize,
             ..Usage::overview()
         };
-        let scanned = du::of_cluster(session, &query).await;
+        let scanned = session.usage(&query).await;
         if self.scope != Scope::EachChild {
             let used = Used {
                 bytes: self.used_bytes,

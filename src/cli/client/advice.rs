@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use crate::cli::CliError;
+
 /// The flags of this process that select the cluster.
 static FLAGS: Mutex<String> = Mutex::new(String::new());
 
@@ -103,6 +105,25 @@ fn detail(problem: &Problem, commands: Commands<'_>) -> String {
         // Other messages can quote keys.
         (code, _) if code == "not_ready" || (problem.status == 409 && code != "lock_held") => of_server(detail),
         _ => detail.clone(),
+    }
+}
+
+impl From<ClientError> for CliError {
+    fn from(error: ClientError) -> CliError {
+        if error.is_not_met() {
+            let detail = error.problem().map(|problem| problem.detail.clone());
+            return CliError::NotMet(detail.unwrap_or_default());
+        }
+        let message = with_commands(|commands| of_error(&error, commands));
+        match &error {
+            ClientError::Invalid(_) => CliError::Usage(message),
+            ClientError::Refused(problem) if problem.code == "unauthenticated" => CliError::Unauthenticated(message),
+            ClientError::Unreachable(_)
+            | ClientError::Lost { .. }
+            | ClientError::Deadline { .. }
+            | ClientError::Refused(_)
+            | ClientError::Protocol(_) => CliError::Failed(message),
+        }
     }
 }
 

@@ -266,7 +266,7 @@ impl ClientArgs {
     }
 
     /// Returns the flags that select the same cluster, for use in a suggested command.
-    pub(super) fn again(&self) -> String {
+    pub(in crate::cli) fn again(&self) -> String {
         let mut flags = match &self.local {
             Some(Some(file)) => format!(" --local={}", argument(bytes(file))),
             Some(None) => " --local".to_owned(),
@@ -413,6 +413,17 @@ pub(crate) fn key(argument: &(impl AsRef<OsStr> + ?Sized)) -> Result<&[u8], CliE
         b"" => Err(CliError::usage("the key must not be empty")),
         key => Ok(key),
     }
+}
+
+/// Rejects a prefix such as `app`, which also selects `app2/`.
+pub(crate) fn check_prefix(prefix: &[u8]) -> Result<(), CliError> {
+    if String::from_utf8_lossy(prefix).ends_with(char::is_alphanumeric) {
+        let (typed, meant) = (argument(prefix), prefix_flag(&[prefix, b"/"].concat()));
+        return Err(CliError::Usage(format!(
+            "the prefix {typed} includes its neighbors: end it with a separator, as in {meant}"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the range of a prefix. Defaults to all keys.

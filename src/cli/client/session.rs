@@ -3,11 +3,15 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use metcd_client::v1::usage::{Usage, UsageQuery};
 use metcd_client::{Client, ClientError, Txn};
 use serde::Serialize;
 
 use crate::cli::io::output::{self, Format};
 use crate::cli::{CliError, shell};
+
+/// Default time limit of [`Session::usage`]. The scan of a large store on disk takes longer than other requests.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The client and the options of a command.
 #[derive(Debug, Clone)]
@@ -69,6 +73,12 @@ impl Session {
     pub(in crate::cli) async fn revision(&self) -> Result<u64, ClientError> {
         let client = self.client.clone().without_idempotency_keys();
         Ok(client.transact(&Txn::new()).await?.revision)
+    }
+
+    /// Returns the usage per prefix.
+    pub(in crate::cli) async fn usage(&self, query: &UsageQuery) -> Result<Usage, ClientError> {
+        let client = self.client.clone().with_timeout(self.timeout.unwrap_or(SCAN_TIMEOUT));
+        client.usage(query).await
     }
 
     /// Quotes a key for the shell in which the command was entered.

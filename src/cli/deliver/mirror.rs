@@ -18,11 +18,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::notice::Notice;
 use super::retry::{Retry, succeeds, unless_stopped};
 use super::volume::{Volume, is_full};
+use crate::cli::CliError;
 use crate::cli::client::Session;
-use crate::cli::client::args::{bytes, warn_of_wildcard};
+use crate::cli::client::args::{bytes, check_prefix, warn_of_wildcard};
 use crate::cli::io::output::warn;
 use crate::cli::io::process::{interrupted, spawn};
-use crate::cli::{CliError, directory};
 
 /// Minimum time between two versions, which bounds the number of replaced versions on the disk.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
@@ -76,7 +76,7 @@ fn mode(text: &str) -> Result<u32, &'static str> {
 
 pub(crate) async fn run(session: &Session, args: &MirrorArgs) -> Result<(), CliError> {
     let prefix = bytes(&args.prefix);
-    directory::check_prefix(prefix)?;
+    check_prefix(prefix)?;
     warn_of_wildcard(prefix);
     let mut volume = Volume::open(&args.directory, prefix.len(), args.mode).map_err(|error| unwritable(args, &error))?;
     // A lagging member must not move the files back in time.

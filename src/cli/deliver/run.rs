@@ -16,11 +16,11 @@ use tokio::time::sleep;
 use super::notice::Notice;
 use super::supervisor::{SIGNALS, Supervisor};
 use super::variables::{self, Variables};
+use crate::cli::CliError;
 use crate::cli::client::Session;
-use crate::cli::client::args::{bytes, duration, prefix};
+use crate::cli::client::args::{bytes, check_prefix, duration, prefix};
 use crate::cli::io::output::warn;
 use crate::cli::io::process::cannot_run;
-use crate::cli::{CliError, directory};
 
 /// Delay between a change and the next read. It limits the reads of a busy prefix.
 const SETTLE: Duration = Duration::from_millis(200);
@@ -55,7 +55,7 @@ pub(crate) struct RunArgs {
 }
 
 pub(crate) async fn run(session: &Session, args: &RunArgs) -> Result<(), CliError> {
-    args.prefixes.iter().map(bytes).try_for_each(directory::check_prefix)?;
+    args.prefixes.iter().map(bytes).try_for_each(check_prefix)?;
     let mut variables = args.read(&session.client).await??;
     if !args.restart {
         let words = args.words(&variables)?;

@@ -22,8 +22,8 @@ use crate::cli::CliError;
 use crate::cli::changes::show::Keys;
 use crate::cli::client::args::{bytes, read_input};
 use crate::cli::directory::{is_hidden, trimmed_setting};
-use crate::cli::export::{Unit, progress};
 use crate::cli::io::foreign::{LFS, recognise};
+use crate::cli::io::progress::{Unit, progress};
 
 /// The link to the current version of a mounted ConfigMap. The names of the versions also start with two dots.
 const DATA: &str = "..data";

@@ -34,8 +34,6 @@ use clap::{Args, ValueEnum};
 use encoding_rs::{Encoding, UTF_8};
 use metcd_client::text::{Fault, InvalidText, TextReader};
 use metcd_core::units::format_duration;
-use metcd_server::api::MAX_KEY_BYTES;
-use metcd_setup::config::MAX_VALUE_BYTES;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -52,16 +50,15 @@ use self::settings::Settings;
 use self::table::TableArgs;
 use self::undo::Undo;
 use super::CliError;
-use super::changes::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
+use super::changes::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write, can_fit};
+use super::changes::consent;
 use super::changes::show::Effect;
 use super::changes::space::Shortfall;
 use super::client::Session;
 use super::client::args::bytes;
-use super::export::{Unit, progress};
 use super::io::foreign::{self, Foreign};
-use super::io::output::{hint, warn};
-use super::keys::consent;
-use super::keys::kv::shortened;
+use super::io::output::{hint, shortened, warn};
+use super::io::progress::{Unit, progress};
 
 /// The flag of `consul kv import` adds its prefix.
 const ONLY_SELECTS: &str = "In this format, --prefix selects keys. Only the formats env and properties put it before each name";
@@ -768,11 +765,6 @@ impl<'a> Import<'a> {
             self.so_far()
         ))
     }
-}
-
-/// Whether the maximum of `limits.max_value_bytes` admits a change.
-pub(in crate::cli) fn can_fit(key: &[u8], change: &Change) -> bool {
-    key.len() <= MAX_KEY_BYTES && change.value().is_none_or(|value| value.len() as u64 <= MAX_VALUE_BYTES)
 }
 
 /// Identifies a write without showing its value.

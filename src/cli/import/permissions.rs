@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use metcd_client::{Access, ClientError, Permission, Range};
 
-use super::undo::common_prefix;
+use crate::cli::changes::undo::common_prefix;
 use crate::cli::client::Session;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,8 +12,7 @@ use super::json::InputError;
 use super::lists::JsonMap;
 use super::{FileFormat, InputArgs, NAMED, before_any_write, table};
 use crate::cli::CliError;
-use crate::cli::io::output::warn;
-use crate::cli::keys::kv::shortened;
+use crate::cli::io::output::{shortened, warn};
 
 const NOTHING_WRITTEN: &str = "nothing was written";
 

@@ -12,10 +12,10 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::changes::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
+use crate::cli::changes::undo::{self, Deadline, common_prefix, typable};
 use crate::cli::client::{Session, runtime};
 use crate::cli::io::output::warn;
 use crate::cli::io::signals::is_ignored;
-use crate::cli::keys::undo::{self, Deadline};
 
 /// More folders share one command.
 const MAX_COMMANDS: usize = 8;
@@ -173,20 +173,6 @@ pub(super) fn print_commands(flags: &str, deadline: &Deadline, revision: u64, pr
     }
 }
 
-pub(in crate::cli) fn common_prefix<'a>(one: &'a [u8], other: &'a [u8]) -> &'a [u8] {
-    let length = one.iter().zip(other).take_while(|(one, other)| one == other).count();
-    one.split_at(length).0
-}
-
-/// Shortens a prefix to an argument without NUL, which does not end within a character.
-pub(in crate::cli) fn typable(prefix: &[u8]) -> &[u8] {
-    let prefix = prefix.split(|byte| *byte == 0).next().unwrap_or_default();
-    match std::str::from_utf8(prefix) {
-        Err(error) if error.error_len().is_none() => prefix.split_at(error.valid_up_to()).0,
-        Ok(_) | Err(_) => prefix,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -202,12 +188,5 @@ mod tests {
             keys.split(' ').for_each(|key| changed.add_key(key.as_bytes()));
             assert_eq!(changed.scopes().join(&b' '), expected.as_bytes(), "{keys}");
         }
-    }
-
-    #[test]
-    fn the_prefix_of_the_undo_is_a_possible_argument() {
-        assert_eq!(typable(common_prefix("app/ä".as_bytes(), "app/ö".as_bytes())), b"app/");
-        assert_eq!(typable(b"app/\0a"), b"app/");
-        assert_eq!(typable(b"app/\xffa"), b"app/\xffa");
     }
 }

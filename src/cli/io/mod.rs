@@ -6,6 +6,7 @@ pub(super) mod foreign;
 pub(super) mod output;
 pub(super) mod paths;
 pub(super) mod process;
+pub(super) mod progress;
 pub(super) mod signals;
 mod steps;
 pub(super) mod verbatim;

@@ -12,7 +12,6 @@ use std::io::{self, IsTerminal as _};
 use std::sync::LazyLock;
 
 use clap::ValueEnum;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 use unicode_width::UnicodeWidthStr as _;
 use unit_prefix::NumberPrefix;
@@ -124,15 +123,6 @@ pub(crate) fn hint(text: &str) {
     }
 }
 
-/// Returns a progress bar on stderr. It is hidden unless stderr is a terminal.
-pub(crate) fn progress_bar(name: &str, length: Option<u64>, template: &str) -> ProgressBar {
-    let bar = ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr());
-    if let Ok(style) = ProgressStyle::with_template(template) {
-        bar.set_style(style);
-    }
-    bar.with_prefix(name.to_owned())
-}
-
 /// Prints a table with one row.
 pub(crate) fn row<const N: usize>(columns: [&'static str; N], cells: [String; N]) -> Result<(), CliError> {
     let mut table = Table::new(&columns);
@@ -196,6 +186,18 @@ pub(crate) fn aligned(cells: &[String], widths: &[usize]) -> String {
     }
     text.truncate(text.trim_end().len());
     text
+}
+
+/// Maximum number of characters of a value in a table.
+const SHOWN: usize = 60;
+
+/// Escapes and truncates a value for a table cell.
+pub(crate) fn shortened(value: &[u8]) -> String {
+    let shown = visible(value, false);
+    match shown.char_indices().nth(SHOWN) {
+        Some((end, _)) => format!("{}…", shown.get(..end).unwrap_or_default()),
+        None => shown,
+    }
 }
 
 /// `1536` as `1.5 KiB`.

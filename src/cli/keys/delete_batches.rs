@@ -4,8 +4,8 @@ use metcd_client::{ClientError, Deleted, ListOptions, Range};
 use metcd_core::resources::Commands;
 use metcd_core::state::command::KeySpan;
 
-use super::consent::confirmed_prefix_flag;
 use crate::cli::CliError;
+use crate::cli::changes::consent::confirmed_prefix_flag;
 use crate::cli::client::{Session, advice};
 
 /// Keys per request: the largest page of a list.

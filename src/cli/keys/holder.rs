@@ -9,9 +9,8 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::history::one_change;
-use super::kv::shortened;
 use crate::cli::client::Session;
-use crate::cli::io::output::visible;
+use crate::cli::io::output::{shortened, visible};
 
 /// Time limit of a request that only adds details to a message.
 pub(crate) const DETAIL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -11,15 +11,16 @@ use metcd_core::units::format_duration;
 use metcd_setup::config::MAX_VALUE_BYTES;
 use rustix::fs::FileType;
 
+use super::delete_batches;
 use super::list::{list, print_all};
 use super::missing::{self, Lookup};
-use super::{consent, delete_batches, undo};
 use crate::cli::changes::compare::get_at;
+use crate::cli::changes::{consent, undo};
 use crate::cli::client::Session;
 use crate::cli::client::args::{
     Keys, PrefixFlag, bytes, duration, key, lease_id, prefix, read_input, warn_of_unmatched_wildcard, wildcard_hint,
 };
-use crate::cli::io::output::{self, Format, Table, size, visible};
+use crate::cli::io::output::{self, Format, Table, shortened, size, visible};
 use crate::cli::{CliError, print};
 
 /// Number of missing keys of one `get` for which a hint is looked up.
@@ -352,18 +353,6 @@ pub(crate) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliErro
         undo::print_hint(session, bytes(typed), first_revision.unwrap_or(deleted.revision), start).await;
     }
     Ok(())
-}
-
-/// Maximum number of characters of a value in a table.
-const SHOWN: usize = 60;
-
-/// Escapes and truncates a value for a table cell.
-pub(crate) fn shortened(value: &[u8]) -> String {
-    let shown = visible(value, false);
-    match shown.char_indices().nth(SHOWN) {
-        Some((end, _)) => format!("{}…", shown.get(..end).unwrap_or_default()),
-        None => shown,
-    }
 }
 
 pub(crate) fn table(kvs: &[KeyValue]) -> Result<(), CliError> {

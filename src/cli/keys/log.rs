@@ -8,14 +8,13 @@ use metcd_client::v1::{Event, EventKind};
 use metcd_client::{Changes, ClientError, HistoryOptions, ListOptions, PastChange, Range};
 
 use super::history::one_change;
-use super::kv::shortened;
 use super::missing::{self, Lookup};
 use crate::cli::changes::compare::{Difference, at_retained, read_keys};
 use crate::cli::changes::moment::{Point, time_ms};
 use crate::cli::client::Session;
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key};
-use crate::cli::export::{Unit, progress};
-use crate::cli::io::output::{self, Format, Table, visible};
+use crate::cli::io::output::{self, Format, Table, shortened, visible};
+use crate::cli::io::progress::{Unit, progress};
 use crate::cli::{CliError, print};
 
 /// The user of a compacted revision takes one request, so `--user` checks at most this many of them per revision of `--limit`.

@@ -1,6 +1,5 @@
 //! The commands of an application: keys, history, transactions, watches, leases and locks.
 
-pub(super) mod consent;
 pub(super) mod delete_batches;
 pub(super) mod history;
 pub(super) mod holder;
@@ -13,5 +12,4 @@ pub(super) mod log;
 mod missing;
 pub(super) mod revert;
 pub(super) mod txn;
-pub(super) mod undo;
 pub(super) mod watch;

@@ -8,7 +8,6 @@ use metcd_client::v1::EventKind;
 use metcd_client::{ClientError, HistoryOptions, KeyValue, Range};
 
 use super::history::one_change;
-use super::undo::{self, Deadline};
 use crate::cli::CliError;
 use crate::cli::backup::online::history::OTHER_SOURCES;
 use crate::cli::changes::batch::{Batch, BatchWriter, KeyResult, Write, has_revision};
@@ -16,8 +15,8 @@ use crate::cli::changes::compare::{Difference, read_keys, readable_ranges};
 use crate::cli::changes::guard::{self, Attempt, keys_between};
 use crate::cli::changes::show::{Effect, Keys, Report};
 use crate::cli::changes::space::Space;
+use crate::cli::changes::undo::{self, Deadline, common_prefix, typable};
 use crate::cli::client::Session;
-use crate::cli::import::undo::{common_prefix, typable};
 use crate::cli::io::output::warn;
 
 const CONCURRENT: &str = "another client has changed a key during the revert";

@@ -10,7 +10,7 @@ use metcd_setup::config::MAX_REQUEST_BYTES;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{consent, undo};
+use crate::cli::changes::{consent, undo};
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, read_input};
 use crate::cli::io::output::{self, Format, Table};

@@ -2,7 +2,8 @@
 
 use clap::{Command, Subcommand as _};
 
-use crate::cli::client::{CLIENT_OPTIONS, ClientCommand};
+use crate::cli::client::CLIENT_OPTIONS;
+use crate::cli::commands::ClientCommand;
 
 /// Headings with their commands. Commands that are not listed here appear under [`OTHER`].
 const GROUPS: [(&str, &[&str]); 8] = [

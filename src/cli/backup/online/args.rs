@@ -8,8 +8,7 @@ use metcd_server::backup::{Target, format_time};
 use crate::cli::CliError;
 use crate::cli::changes::moment::Moment;
 use crate::cli::client::ClientArgs;
-use crate::cli::client::args::{bytes, key};
-use crate::cli::directory::check_prefix;
+use crate::cli::client::args::{bytes, check_prefix, key};
 use crate::cli::io::output::warn;
 
 #[derive(Debug, Args)]

@@ -12,9 +12,9 @@ use super::copy::{CopyWriter, KeyCopy};
 use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
 use crate::cli::changes::guard::{key_after, keys_between};
+use crate::cli::changes::{consent, undo};
 use crate::cli::client::{ClientArgs, Session, advice, runtime};
 use crate::cli::io::output::{argument, warn};
-use crate::cli::keys::{consent, undo};
 
 /// The cluster that receives the keys.
 pub(in crate::cli::backup) struct Cluster<'a> {

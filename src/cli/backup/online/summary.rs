@@ -4,10 +4,9 @@ use serde::Serialize;
 
 use super::plan::Planned;
 use crate::cli::CliError;
-use crate::cli::changes::batch::{KeyResult, Write};
+use crate::cli::changes::batch::{KeyResult, Write, can_fit};
 use crate::cli::changes::show::{Effect, Keys};
 use crate::cli::client::Session;
-use crate::cli::import::can_fit;
 use crate::cli::io::output::warn;
 
 /// Numbers of keys.

@@ -13,11 +13,11 @@ use super::plan::{OldKeys, Plan};
 use super::summary::Summary;
 use crate::cli::CliError;
 use crate::cli::changes::batch::{BatchWriter, KeyResult, Write};
+use crate::cli::changes::consent;
 use crate::cli::changes::space::{Shortfall, Space};
+use crate::cli::changes::undo::{self, Deadline};
 use crate::cli::client::args::{prefix_flag, warn_of_wildcard};
 use crate::cli::io::output::{argument, warn};
-use crate::cli::keys::consent;
-use crate::cli::keys::undo::{self, Deadline};
 
 /// The default of `limits.max_request_bytes`. Members do not publish their limits, so a dry run assumes the defaults.
 const USUAL_REQUEST_BYTES: u64 = 8 << 20;

@@ -8,8 +8,8 @@ use std::io::{self, IsTerminal as _};
 
 use super::target::Target;
 use crate::cli::CliError;
+use crate::cli::changes::consent;
 use crate::cli::client::{Session, advice};
-use crate::cli::keys::consent;
 
 /// Size of the jump. It covers the revisions that the source creates until the cutover.
 const SIZE: u64 = 1_000_000_000;

@@ -30,9 +30,8 @@ use super::source::{Page, Source, Span, Watch, WatchMessage};
 use super::target::{Changes, Target, Written};
 use super::verify::{KeySample, Versions};
 use crate::cli::CliError;
-use crate::cli::changes::batch::Change;
-use crate::cli::import::can_fit;
-use crate::cli::keys::kv::shortened;
+use crate::cli::changes::batch::{Change, can_fit};
+use crate::cli::io::output::shortened;
 
 /// Limits of a batch of changes.
 const MAX_PENDING: usize = 1000;

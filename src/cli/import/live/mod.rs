@@ -38,11 +38,11 @@ use self::target::Target;
 use self::verify::{verify, verify_after};
 use crate::cli::CliError;
 use crate::cli::admin::password;
+use crate::cli::changes::undo::{self, Deadline};
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, file_or_variable};
 use crate::cli::io::output::warn;
 use crate::cli::io::process::{interrupted, unless_interrupted};
-use crate::cli::keys::undo::{self, Deadline};
 
 /// The source counts as idle if its revision is unchanged for this time.
 const QUIET: Duration = Duration::from_secs(1);

@@ -8,8 +8,8 @@ use indicatif::ProgressBar;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::cli::export::{Unit, progress};
-use crate::cli::io::output::{progress_bar, warn};
+use crate::cli::io::output::warn;
+use crate::cli::io::progress::{Unit, progress, progress_bar};
 
 /// Minimum interval between progress lines.
 const LINE_EVERY: Duration = Duration::from_secs(10);

@@ -19,7 +19,7 @@ use super::kine;
 use super::leases::Fault;
 use super::mirror::Mirror;
 use crate::cli::CliError;
-use crate::cli::keys::kv::shortened;
+use crate::cli::io::output::shortened;
 
 /// Checks before and after a new comparison of all keys. A check can meet a compaction, late events or the expiry of a lease.
 const CHECKS: u32 = 3;

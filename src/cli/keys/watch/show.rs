@@ -10,8 +10,7 @@ use serde::Serialize;
 
 use super::Changes;
 use crate::cli::CliError;
-use crate::cli::io::output::{self, Format, push_visible, visible};
-use crate::cli::keys::kv::shortened;
+use crate::cli::io::output::{self, Format, push_visible, shortened, visible};
 
 /// Output of this size is written even if further events have arrived.
 const MAX_PENDING: usize = 64 << 10;

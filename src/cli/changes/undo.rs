@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::consent::confirmed_prefix_flag;
 use crate::cli::client::Session;
-use crate::cli::directory::check_prefix;
+use crate::cli::client::args::check_prefix;
 use crate::cli::io::output::{hint, warn};
 
 /// A retention of this length stands for no limit by age.
@@ -72,5 +72,31 @@ pub(in crate::cli) fn print_for(prefix: &[u8], text: &str) {
     match prefix.is_empty() {
         true => warn(text),
         false => hint(text),
+    }
+}
+
+pub(in crate::cli) fn common_prefix<'a>(one: &'a [u8], other: &'a [u8]) -> &'a [u8] {
+    let length = one.iter().zip(other).take_while(|(one, other)| one == other).count();
+    one.split_at(length).0
+}
+
+/// Shortens a prefix to an argument without NUL, which does not end within a character.
+pub(in crate::cli) fn typable(prefix: &[u8]) -> &[u8] {
+    let prefix = prefix.split(|byte| *byte == 0).next().unwrap_or_default();
+    match std::str::from_utf8(prefix) {
+        Err(error) if error.error_len().is_none() => prefix.split_at(error.valid_up_to()).0,
+        Ok(_) | Err(_) => prefix,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_prefix_of_the_undo_is_a_possible_argument() {
+        assert_eq!(typable(common_prefix("app/ä".as_bytes(), "app/ö".as_bytes())), b"app/");
+        assert_eq!(typable(b"app/\0a"), b"app/");
+        assert_eq!(typable(b"app/\xffa"), b"app/\xffa");
     }
 }

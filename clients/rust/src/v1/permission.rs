@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_permission_keeps_its_fields_also_those_of_a_newer_release() {
+    fn a_permission_keeps_known_and_unknown_fields() {
         let (start, end) = (Some(b"a".to_vec()), Some(b"\xff".to_vec()));
         for (json, keys) in [
             (json!({"access": "read", "key": "a"}), Keys::from("a")),

@@ -7,6 +7,9 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 static PRINTER: OnceLock<fn(&str)> = OnceLock::new();
 
+/// Called between the steps of a long task, which ends with its first error.
+pub type Check<'a> = &'a mut dyn FnMut() -> std::io::Result<()>;
+
 /// Passes the reports of this process to `print` instead of the log. Commands have no log.
 pub fn print_progress_with(print: fn(&str)) {
     PRINTER.get_or_init(|| print);

@@ -21,7 +21,8 @@
 //!
 //! A request that waits for memory or a thread gets 429 at the deadline of its client, if that has set one. With etcd's command line or
 //! `limits.max_store_bytes = 0`, the free memory rejects nothing and needs no turn. etcd's API reports each 507 as `RESOURCE_EXHAUSTED`.
-//! The engines also fit their own work to the disk (`history/cleaner.rs`, `rocksdb/space.rs` and `sled/shrink.rs` in `storage/store/`).
+//! The engines also fit their own work to the disk (`storage/store/history/cleaner.rs`, `storage/store/rocksdb/space.rs`,
+//! `storage/store/sled/shrink.rs`).
 
 pub mod disk;
 pub mod history;

@@ -29,6 +29,7 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::thread;
 
+pub use crate::progress::Check;
 pub use consume::{consume, consume_with, is_partly_installed};
 pub use error::SnapshotError;
 use error::{corrupt, io_error};
@@ -66,9 +67,6 @@ pub fn load(mut reader: SnapshotReader<impl Read>, store: &dyn KvStore) -> Resul
 pub fn fill(path: &Path, store: &dyn KvStore) -> Result<SnapshotMeta, SnapshotError> {
     fill_checked(path, store, &mut || Ok(()))
 }
-
-/// Called between the steps of a long task, which ends with its first error.
-pub type Check<'a> = &'a mut dyn FnMut() -> std::io::Result<()>;
 
 /// Like [`verify_file`], with a check after each chunk.
 pub fn verify_checked(path: &Path, check: Check<'_>) -> Result<(), SnapshotError> {

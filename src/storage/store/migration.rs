@@ -14,8 +14,7 @@ use super::files::{self, io_error, remove_tree};
 use super::history::EVERYTHING;
 use super::{StoreBackend, open, open_unchecked};
 use crate::disk;
-use crate::progress::Progress;
-use crate::snapshot::Check;
+use crate::progress::{Check, Progress};
 
 /// The size of one batch of the copy.
 const STEP_BYTES: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };

@@ -56,11 +56,13 @@ struct Branches {
 #[derive(Deserialize)]
 struct Operation {
     delete: Option<Deletion>,
+    txn: Option<Branches>,
 }
 
 #[derive(Deserialize)]
 struct Deletion {
     prefix: Option<String>,
+    prefix_base64: Option<String>,
 }
 
 /// The result of a transaction. The response of each operation is printed unchanged.
@@ -106,10 +108,12 @@ pub(crate) async fn commit(session: &Session, text: &[u8]) -> Result<(), CliErro
     }
 }
 
-/// Whether a branch deletes every key.
+/// Whether a branch can delete every key.
 fn deletes(branch: Option<Vec<Operation>>) -> bool {
-    let mut prefixes = branch.into_iter().flatten().filter_map(|operation| operation.delete?.prefix);
-    prefixes.any(|prefix| prefix.is_empty())
+    branch.into_iter().flatten().any(|Operation { delete, txn }| {
+        let mut prefixes = delete.into_iter().flat_map(|deletion| [deletion.prefix, deletion.prefix_base64]);
+        prefixes.any(|prefix| prefix.as_deref() == Some("")) || txn.is_some_and(|txn| deletes(txn.then) || deletes(txn.or_else))
+    })
 }
 
 fn show(session: &Session, response: &Verbatim<Response>) -> Result<(), CliError> {
@@ -127,6 +131,27 @@ fn show(session: &Session, response: &Verbatim<Response>) -> Result<(), CliError
                 table.row([(number + 1).to_string(), response]);
             }
             table.print()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_deletion_of_the_empty_prefix_needs_consent() {
+        for (operation, expected) in [
+            (r#"{"delete": {"prefix": ""}}"#, true),
+            (r#"{"delete": {"prefix_base64": ""}}"#, true),
+            (r#"{"txn": {"else": [{"delete": {"prefix": ""}}]}}"#, true),
+            (
+                r#"{"txn": {"then": [{"delete": {"prefix": "a"}}, {"get": {"prefix": ""}}]}}"#,
+                false,
+            ),
+        ] {
+            let (_, branches) = parse(format!(r#"{{"then": [{operation}]}}"#).as_bytes()).unwrap();
+            assert_eq!(deletes(branches.then), expected, "{operation}");
         }
     }
 }

@@ -88,10 +88,15 @@ impl<'de> Deserialize<'de> for Permission {
             field("start", wire.start, wire.start_base64)?,
             field("end", wire.end, wire.end_base64)?,
         );
-        let keys = match (key, prefix) {
-            (Some(key), _) => Keys::One(key),
-            (None, Some(prefix)) => Keys::Range(Range::Prefix(prefix)),
-            (None, None) => Keys::Range(Range::Between { start, end }),
+        let keys = match (key, prefix, start, end) {
+            (Some(key), None, None, None) => Keys::One(key),
+            (None, Some(prefix), None, None) => Keys::Range(Range::Prefix(prefix)),
+            (None, None, start, end) => Keys::Range(Range::Between { start, end }),
+            _ => {
+                return Err(D::Error::custom(
+                    "a permission has only one of `key`, `prefix`, and `start` with `end`",
+                ));
+            }
         };
         let (access, unknown) = (wire.access, wire.unknown);
         Ok(Permission { access, keys, unknown })
@@ -132,5 +137,6 @@ mod tests {
             assert_eq!(json["access"], permission.access.name());
             assert_eq!(json!(permission), json);
         }
+        Permission::deserialize(json!({"access": "write", "prefix": "a/", "end": "a/m"})).unwrap_err();
     }
 }

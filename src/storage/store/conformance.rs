@@ -386,7 +386,7 @@ fn flip_a_bit(engine: Engine, table: Table) {
         return;
     }
     let records = 200_u64;
-    let value = |i: u64| value_of(i, 500);
+    let value = |i: u64| value_of(2 * i, 500);
     for i in 0..records {
         put(&*store, table, &row_key(i), &value(i));
     }
@@ -398,7 +398,8 @@ fn flip_a_bit(engine: Engine, table: Table) {
     bytes[offset] ^= 0x10;
     std::fs::write(&path, &bytes).unwrap();
     let Ok(store) = engine.open(dir.path()) else { return };
-    if !store.survives_crashes() && scan_all(&*store, table).is_empty() {
+    let is_empty = || matches!(store.get(table, &row_key(0)), Ok(None)) && scan_all(&*store, table).is_empty();
+    if !store.survives_crashes() && is_empty() {
         // The store detected the corruption on open and was discarded.
         return;
     }

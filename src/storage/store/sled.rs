@@ -1,7 +1,7 @@
 //! The sled store engine, with additional safeguards. sled 0.34 is not durable on Linux and can silently lose flushed data. After a power
 //! failure it can recover any subset of the unsynced writes, so its contents are trusted only after a clean close.
 //!
-//! [`entry`] has the format of the tree, and [`write`](mod@write) the buffer in front of it.
+//! [`entry`] has the format of the tree, and [`write`](mod@write) empties the [`buffer`] in front of it.
 //!
 //! *Invariants*
 //! - The store uses no batch of sled, which queues any number of writes and blocks the sled of the log. The lock of the buffer makes a
@@ -14,6 +14,7 @@
 //! - sled gets each tree key in the form of [`escape`](mod@escape). A store that 0.5.0 or an earlier release has closed gets that form
 //!   with its [migration](super::migrate).
 
+mod buffer;
 mod entry;
 mod escape;
 mod read;
@@ -22,7 +23,6 @@ mod write;
 
 use std::{
     borrow::Cow,
-    collections::BTreeMap,
     fs::{self, File},
     ops::{Bound, ControlFlow},
     os::unix::fs::MetadataExt,
@@ -36,6 +36,7 @@ use std::{
 use metcd_core::kv_store::{ATOMIC_SCAN_RECORDS, KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 
+use self::buffer::Buffer;
 use self::entry::{CHUNK_BYTES, seal, unseal};
 use self::escape::{escape, unescape};
 use self::write::{MAX_BUFFER_BYTES, MIN_BUFFER_BYTES, Writer};
@@ -47,16 +48,13 @@ use crate::disk::{self, SpaceWait};
 use crate::engines;
 use crate::progress::Progress;
 
-/// The size of the page cache. With the buffer of the smallest member, the caches have 64 MiB.
+/// The size of the page cache. With the buffer of the smallest member, the caches have 56 MiB.
 pub(super) const DEFAULT_CACHE_BYTES: u64 = 48 << 20;
 const SEGMENT_BYTES: usize = 2 << 20;
 const BATCH_KEY: &[u8] = &[0];
 const MAX_VALUE_BYTES: usize = CHUNK_BYTES * u16::MAX as usize;
 /// Records between two flushes of a copy. Their values fill at most half a segment.
 const COPIED_PER_FLUSH: u64 = 256;
-
-/// The changes that are not in the tree yet, by tagged key. `None` is a deletion.
-type Buffer = BTreeMap<Vec<u8>, Option<Arc<[u8]>>>;
 
 /// The sled [`KvStore`].
 #[derive(Debug)]
@@ -69,7 +67,7 @@ pub(crate) struct SledStore {
     writer: Mutex<Writer>,
     /// This lock also protects the heads and packs of the tree. It follows the other locks.
     buffer: RwLock<Buffer>,
-    /// The memory of the buffer and its limit, for callers that must not wait for a write.
+    /// The memory of the buffer and its limit, for callers that must not wait for a step of a write.
     buffered_bytes: AtomicUsize,
     max_buffered_bytes: AtomicUsize,
     /// Last measured size of `blobs/`.
@@ -118,7 +116,7 @@ impl SledStore {
             cache_bytes,
             engine: RwLock::new(engine),
             writer: Mutex::new(Writer::new(newest_batch)),
-            buffer: RwLock::default(),
+            buffer: RwLock::new(Buffer::new()),
             buffered_bytes: AtomicUsize::new(0),
             max_buffered_bytes: AtomicUsize::new(MIN_BUFFER_BYTES),
             blob_bytes: AtomicU64::new(0),
@@ -335,7 +333,7 @@ impl KvStore for SledStore {
         let engine = self.engine.read();
         writer.write(&engine, &self.buffer, batch)?;
         writer.shrink_to(self.max_buffered_bytes.load(Ordering::Relaxed), &engine, &self.buffer)?;
-        self.buffered_bytes.store(writer.buffered_bytes, Ordering::Relaxed);
+        self.buffered_bytes.store(self.buffer.read().bytes(), Ordering::Relaxed);
         Ok(())
     }
 
@@ -384,7 +382,7 @@ impl KvStore for SledStore {
             next.sync(&dir).map(|()| next)
         };
         let engine = self.switch_to(space.retry(open_next, crate::store::is_disk_full)?)?;
-        self.buffer.write().clear();
+        *self.buffer.write() = Buffer::new();
         self.has_failed_read.store(false, Ordering::Relaxed);
         drop(engine);
         *writer = Writer::new(0);
@@ -420,7 +418,7 @@ impl MemberStore for SledStore {
 
     fn limit_index_cache(&self, bytes: u64) {
         // The page cache of sled has the index too.
-        let bytes = (bytes as usize / 2).clamp(MIN_BUFFER_BYTES, MAX_BUFFER_BYTES);
+        let bytes = (bytes as usize / 4).clamp(MIN_BUFFER_BYTES, MAX_BUFFER_BYTES);
         self.max_buffered_bytes.store(bytes, Ordering::Relaxed);
     }
 

@@ -184,7 +184,7 @@ fn encode(rows: &[Row]) -> Arc<[u8]> {
         let gap = row.start.checked_sub(previous.end()).filter(|_| row.segment == previous.segment);
         let growth = row.bytes.wrapping_sub(previous.bytes).cast_signed();
         let zigzag = (growth << 1 ^ growth >> 63).cast_unsigned();
-        let mut put = |number: u64| encode_varint(number, &mut leaf);
+        let mut put = |number: u64| put_number(number, &mut leaf);
         put(zigzag << 3 | if gap == Some(0) { 0 } else { HAS_GAP } | kind);
         if kind == OTHER_KEY {
             put(revisions);
@@ -203,17 +203,33 @@ fn encode(rows: &[Row]) -> Arc<[u8]> {
     leaf.into()
 }
 
+/// Most numbers are short, and a collection encodes a leaf for each row.
+#[inline]
+fn put_number(number: u64, leaf: &mut Vec<u8>) {
+    match number {
+        ..0x80 => leaf.push(number as u8),
+        0x80..0x4000 => leaf.extend([number as u8 | 0x80, (number >> 7) as u8]),
+        _ => encode_varint(number, leaf),
+    }
+}
+
+#[inline]
+fn take_number(leaf: &mut &[u8]) -> Option<u64> {
+    let (number, rest) = match **leaf {
+        [low @ ..0x80, ref rest @ ..] => (u64::from(low), rest),
+        [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
+        [] => return None,
+        _ => return decode_varint(leaf).ok(),
+    };
+    *leaf = rest;
+    Some(number)
+}
+
 /// Returns the rows up to the first incomplete one. The engine has verified the checksum of the leaf.
 pub(super) fn decode(mut leaf: &[u8]) -> impl Iterator<Item = Row> {
     let mut row = Row::default();
-    let mut number = move || match leaf.split_first()? {
-        (&byte @ ..0x80, rest) => {
-            leaf = rest;
-            Some(u64::from(byte))
-        }
-        _ => decode_varint(&mut leaf).ok(),
-    };
     std::iter::from_fn(move || {
+        let mut number = || take_number(&mut leaf);
         let head = number()?;
         row.key = match head & (HAS_GAP - 1) {
             NEXT_POSITION => row.key + 1,

@@ -1,17 +1,18 @@
 //! Reads of the buffer and the tree. The caller has the lock of the buffer.
 
-use std::ops::{Bound, ControlFlow, Range};
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use metcd_core::kv_store::{Order, StoreError, Visitor};
 
+use super::buffer::{Buffer, successor};
 use super::entry::{Entry, Head, chunk_count, chunk_key, damaged, unseal};
-use super::{Buffer, Engine, failed};
+use super::{Engine, failed};
 
 /// The value of a record in the tree. Its chunks are valid only if the buffer has no change of the key.
 enum Stored<'a> {
     Whole(&'a [u8]),
-    Chunked(Head<'a>),
+    Chunked(&'a Head<'a>),
 }
 
 impl Engine {
@@ -21,8 +22,8 @@ impl Engine {
     }
 
     pub(super) fn get(&self, buffer: &Buffer, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError> {
-        if let Some(value) = buffer.get(key) {
-            return Ok(value.clone());
+        if let Some(change) = buffer.first(key..&successor(key), 1).pop() {
+            return Ok(change.value);
         }
         let Some((stored_key, sealed)) = self.entries_from(key).next().transpose().map_err(failed)? else {
             return Ok(None);
@@ -37,34 +38,8 @@ impl Engine {
 
     /// Visits the records of a range of tagged keys, which must not be empty.
     pub(super) fn scan(&self, buffer: &Buffer, span: Range<&[u8]>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError> {
-        let bounds = (Bound::Included(span.start), Bound::Excluded(span.end));
-        let mut buffered = in_order(buffer.range::<[u8], _>(bounds), order).peekable();
-        let mut visit = |key: &[u8], value: Option<&[u8]>| value.map_or(ControlFlow::Continue(()), |value| visit(&key[1..], value));
-        let flow = self.scan_tree(span, order, |key, stored| {
-            let is_due = |changed: &[u8]| if order == Order::Asc { changed <= key } else { changed >= key };
-            while let Some((changed, value)) = buffered.next_if(|(changed, _)| is_due(changed)) {
-                let flow = visit(changed, value.as_deref());
-                if flow.is_break() || changed == key {
-                    return Ok(flow);
-                }
-            }
-            Ok(match stored {
-                Stored::Whole(value) => visit(key, Some(value)),
-                Stored::Chunked(head) => visit(key, Some(&self.assemble(key, &head)?)),
-            })
-        })?;
-        if flow.is_continue() {
-            let _ = buffered.try_for_each(|(key, value)| visit(key, value.as_deref()));
-        }
-        Ok(())
-    }
-
-    fn scan_tree(
-        &self,
-        span: Range<&[u8]>,
-        order: Order,
-        mut visit: impl FnMut(&[u8], Stored<'_>) -> Result<ControlFlow<()>, StoreError>,
-    ) -> Result<ControlFlow<()>, StoreError> {
+        // The keys whose changes are not visited yet.
+        let mut rest = span.start.to_vec()..span.end.to_vec();
         let entries: &mut dyn Iterator<Item = _> = match order {
             Order::Asc => &mut self.entries_from(span.start),
             Order::Desc => {
@@ -77,27 +52,62 @@ impl Engine {
         for entry in entries {
             let (stored_key, sealed) = entry.map_err(failed)?;
             let tree_key = &*self.tree_key(&stored_key);
-            match Entry::decode(tree_key, &sealed)? {
-                Entry::Records(records) => {
-                    let first = records.partition_point(|record| record.key < span.start);
-                    let end = records.partition_point(|record| record.key < span.end);
-                    for record in in_order(records.iter().take(end).skip(first), order) {
-                        if visit(record.key, Stored::Whole(record.value))?.is_break() {
-                            return Ok(ControlFlow::Break(()));
-                        }
-                    }
-                }
-                Entry::Chunked(head) => {
-                    if tree_key < span.end && visit(tree_key, Stored::Chunked(head))?.is_break() {
-                        return Ok(ControlFlow::Break(()));
-                    }
+            let entry = Entry::decode(tree_key, &sealed)?;
+            let mut stored = match &entry {
+                Entry::Records(records) => Vec::from_iter(records.iter().map(|record| (record.key, Stored::Whole(record.value)))),
+                Entry::Chunked(head) => vec![(tree_key, Stored::Chunked(head))],
+            };
+            stored.retain(|(key, _)| span.contains(key));
+            if let (Some((first, _)), Some((last, _))) = (stored.first(), stored.last()) {
+                let keys = match order {
+                    Order::Asc => std::mem::replace(&mut rest.start, successor(last))..rest.start.clone(),
+                    Order::Desc => first.to_vec()..std::mem::replace(&mut rest.end, first.to_vec()),
+                };
+                if self.merge(buffer, &keys, order, stored, visit)?.is_break() {
+                    return Ok(());
                 }
             }
             if order == Order::Asc && tree_key >= span.end {
                 break;
             }
         }
-        Ok(ControlFlow::Continue(()))
+        self.merge(buffer, &rest, order, Vec::new(), visit).map(drop)
+    }
+
+    /// Visits ascending records of the tree, together with the changes of their range.
+    fn merge(
+        &self,
+        buffer: &Buffer,
+        keys: &Range<Vec<u8>>,
+        order: Order,
+        stored: Vec<(&[u8], Stored<'_>)>,
+        visit: Visitor<'_>,
+    ) -> Result<ControlFlow<()>, StoreError> {
+        let mut stored = in_order(stored.into_iter(), order).peekable();
+        // Visits the records before a change, and then that change. Without one, it visits all remaining records.
+        let mut advance = |change: Option<(&[u8], Option<&[u8]>)>| {
+            let is_due = |key: &[u8]| change.is_none_or(|(changed, _)| if order == Order::Asc { key <= changed } else { key >= changed });
+            while let Some((key, record)) = stored.next_if(|(key, _)| is_due(key)) {
+                let flow = match record {
+                    _ if change.is_some_and(|(changed, _)| changed == key) => continue,
+                    Stored::Whole(value) => visit(&key[1..], value),
+                    Stored::Chunked(head) => visit(&key[1..], &self.assemble(key, head)?),
+                };
+                if flow.is_break() {
+                    return Ok(flow);
+                }
+            }
+            Ok(match change {
+                Some((key, Some(value))) => visit(&key[1..], value),
+                Some((_, None)) | None => ControlFlow::Continue(()),
+            })
+        };
+        let mut result = Ok(ControlFlow::Continue(()));
+        let flow = buffer.scan(&keys.start[..]..&keys.end[..], order, &mut |key, value| {
+            result = advance(Some((key, value)));
+            *result.as_ref().unwrap_or(&ControlFlow::Break(()))
+        });
+        if flow.is_break() { result } else { advance(None) }
     }
 
     /// Joins the chunks of a value.

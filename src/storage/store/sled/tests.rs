@@ -1,5 +1,6 @@
 //! Tests of the safeguards around sled.
 
+use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
 use metcd_core::testing::random::Random;
@@ -266,7 +267,7 @@ fn buffer_packs_and_chunks_agree_with_a_model() {
         }
         let ops = model.into_keys().map(|(table, key)| Op::Delete { table, key }).collect();
         store.write(WriteBatch { ops }).unwrap();
-        assert!(store.buffer.read().is_empty() && store.engine.read().db.is_empty(), "seed {seed}");
+        assert!(store.buffer.read().bytes() == 0 && store.engine.read().db.is_empty(), "seed {seed}");
     }
 }
 
@@ -278,7 +279,7 @@ fn small_records_share_entries_unless_the_store_has_the_old_format() {
         store.engine.write().has_escaped_keys = !is_old;
         store.max_buffered_bytes.store(50_000, Ordering::Relaxed);
         write(&store, 0..1_600, 12, 100);
-        assert!(store.buffer.read().len() < 250);
+        assert!(store.buffer.read().bytes() <= 50_000);
         store.close().unwrap();
         let entries = store.engine.read().db.len();
         assert!(expected.contains(&entries), "{entries}");
@@ -351,10 +352,10 @@ fn new_generation_of_a_serving_store_reserves_disk_space() {
 fn records_that_fit_into_the_buffer_of_a_member_cause_no_write() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
-    store.limit_index_cache(1 << 20);
+    store.limit_index_cache(2 << 20);
     store.engine.read().db.flush().unwrap();
     write(&store, 0..1000, 8, 100);
-    assert!((200_000..300_000).contains(&store.index_cache_bytes()));
+    assert!((100_000..200_000).contains(&store.index_cache_bytes()));
     let mut batch = WriteBatch::default();
     (0..900_u64).for_each(|key| batch.delete(Table::Revision, key.to_be_bytes()));
     store.write(batch).unwrap();

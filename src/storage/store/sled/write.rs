@@ -7,23 +7,22 @@
 //! - A change leaves the buffer under the same lock under which its head or pack is written. Until then, it hides the record in the tree.
 //! - Between two writes, the buffer has neither deletions nor long values. They would slow scans down, and retain disk space or memory.
 
-use std::ops::{Bound, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use metcd_core::kv_store::{StoreError, WriteBatch};
 use parking_lot::{RwLock, RwLockWriteGuard};
 
+use super::buffer::{Buffer, successor};
 use super::entry::{CHUNK_BYTES, Entry, Record, chunk_count, chunk_key, divide, encode, seal};
-use super::{Buffer, Engine, SEGMENT_BYTES, failed};
+use super::{Engine, SEGMENT_BYTES, failed};
 use crate::disk::Reservation;
 use crate::store::tagged::Change;
 
 /// The limit of the buffer until a member sets its own. The records of a unit test must reach the tree.
 pub(super) const MIN_BUFFER_BYTES: usize = if cfg!(test) { 8 << 10 } else { 8 << 20 };
 /// A close moves the whole buffer into the tree, which can take five seconds at this size.
-pub(super) const MAX_BUFFER_BYTES: usize = 64 << 20;
-/// The memory of a buffered change in addition to its bytes.
-const CHANGE_OVERHEAD_BYTES: usize = 96;
+pub(super) const MAX_BUFFER_BYTES: usize = 32 << 20;
 /// sled splits a leaf with more entries.
 const LEAF_ENTRIES: usize = 16;
 /// The changes for which readers wait.
@@ -41,10 +40,9 @@ pub(crate) struct Writer {
     pub(super) newest_batch: u64,
     /// See [`MAX_UNFLUSHED_BYTES`].
     pub(super) unflushed_bytes: usize,
-    pub(super) buffered_bytes: usize,
     deletions: u64,
     tree_changes: u64,
-    /// The last key that has left the full buffer. Keys leave it in turn, so each range collects changes for a whole round.
+    /// The next key that leaves the full buffer. Keys leave it in turn, so each range collects changes for a whole round.
     cursor: Vec<u8>,
     /// The `CLEAN` marker exists, so further writes are not allowed.
     pub(super) closed: bool,
@@ -68,7 +66,6 @@ impl Writer {
         Writer {
             newest_batch,
             unflushed_bytes: 0,
-            buffered_bytes: 0,
             deletions: 0,
             tree_changes: 0,
             cursor: Vec::new(),
@@ -99,13 +96,7 @@ impl Writer {
         let is_urgent = |change: &&Change| change.value.as_ref().is_none_or(|value| value.len() > CHUNK_BYTES);
         let urgent = Vec::from_iter(changes.iter().filter(is_urgent).cloned());
         let mut buffered = buffer.write();
-        for Change { key, value } in changes {
-            let key_bytes = CHANGE_OVERHEAD_BYTES + key.len();
-            self.buffered_bytes += key_bytes + value_bytes(value.as_ref());
-            if let Some(former) = buffered.insert(key, value) {
-                self.buffered_bytes -= key_bytes + value_bytes(former.as_ref());
-            }
-        }
+        changes.iter().for_each(|change| buffered.insert(change));
         drop(buffered);
         for step in urgent.chunks(STEP) {
             self.store(engine, buffer, step).inspect_err(|_| self.has_failed = true)?;
@@ -114,13 +105,9 @@ impl Writer {
     }
 
     pub(super) fn shrink_to(&mut self, bytes: usize, engine: &Engine, buffer: &RwLock<Buffer>) -> Result<(), StoreError> {
-        while self.buffered_bytes > bytes {
-            let rest = (Bound::Excluded(&self.cursor[..]), Bound::Unbounded);
-            let step = Vec::from_iter(buffer.read().range::<[u8], _>(rest).take(STEP).map(|(key, value)| Change {
-                key: key.clone(),
-                value: value.clone(),
-            }));
-            self.cursor = step.get(STEP - 1).map(|last| last.key.clone()).unwrap_or_default();
+        while buffer.read().bytes() > bytes {
+            let step = buffer.read().first(&self.cursor..&[u8::MAX], STEP);
+            self.cursor = step.get(STEP - 1).map(|last| successor(&last.key)).unwrap_or_default();
             self.store(engine, buffer, &step).inspect_err(|_| self.has_failed = true)?;
         }
         Ok(())
@@ -142,10 +129,7 @@ impl Writer {
                 rest = self.change_entry(engine, rest, &mut stale)?;
             }
         }
-        for Change { key, value } in changes {
-            buffered.remove(key);
-            self.buffered_bytes -= CHANGE_OVERHEAD_BYTES + key.len() + value_bytes(value.as_ref());
-        }
+        changes.iter().for_each(|change| buffered.remove(&change.key));
         // The next step could otherwise take the lock before the waiting readers.
         RwLockWriteGuard::unlock_fair(buffered);
         for StaleChunks { key, numbers } in stale {

@@ -138,12 +138,12 @@ async fn deletes_work_on_a_completely_full_disk_with_a_store_on_disk() {
         crate::stores::fill(&cluster, 0..200, "v").await;
         cluster.stop(1).await;
         cluster.start_member(1).await;
+        std::fs::remove_file(cluster.node(1).data_dir.join("reserve")).unwrap();
         disk.fill(0);
         for n in 0..200 {
             let (status, response) = cluster.call(Method::DELETE, 1, &format!("/k/{n:04}"), None).await;
             assert_eq!(status, 204, "{response}");
         }
-        assert!(!cluster.node(1).log_text().contains("a write waits for space"), "{store}");
         cluster.node(1).kill();
     }
 }

@@ -256,12 +256,14 @@ async fn store_is_served_in_its_old_format_until_its_copy_fits() {
         extract(release, &format!("{wal}-{store}-stopped"), &data_dir);
         disk.fill(90 << 20);
         for is_migrated in [false, true] {
+            if is_migrated {
+                disk.make_room();
+            }
             cluster.start_member(1).await;
             assert_eq!(without_lease_ids(content(&cluster).await), without_lease_ids(exported(release)));
             assert_eq!(data_dir.join(format!("store/{store}-history")).exists(), is_migrated, "{store}");
             assert_eq!(cluster.node(1).log_text().matches("the store keeps its old format").count(), 1);
             cluster.stop(1).await;
-            disk.make_room();
         }
     }
 }

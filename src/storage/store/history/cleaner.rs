@@ -20,6 +20,8 @@ pub(super) const PATIENCE_ROUNDS: u64 = 20;
 const BYTES_PER_ROUND: u64 = 16 << 20;
 /// An append to the log waits for all earlier work of the disk, so the rows are synced early.
 const MAX_UNSYNCED_BYTES: u64 = 2 << 20;
+/// RocksDB flushes by the size of the index, but a start after a crash applies the values again too.
+const MAX_UNFLUSHED_BYTES: u64 = if cfg!(test) { 2 << 20 } else { 64 << 20 };
 /// Less space is not worth the early end of a tail.
 const MIN_DEAD_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 256 << 10 };
 /// The disk space that a move leaves to the log.
@@ -121,9 +123,11 @@ impl History {
         Ok(cost)
     }
 
+    /// Also bounds the work of a start after a crash.
     fn remove_empty(&self) -> Result<(), StoreError> {
         let empty = self.segments.empty();
-        if !empty.is_empty() {
+        if !empty.is_empty() || self.unflushed_bytes.load(Relaxed) >= MAX_UNFLUSHED_BYTES {
+            self.unflushed_bytes.store(0, Relaxed);
             self.engine.prevent_rollback()?;
             self.segments.remove(empty);
         }

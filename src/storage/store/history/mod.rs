@@ -17,7 +17,7 @@ mod segments;
 
 use std::ops::{Bound, ControlFlow, Range};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use metcd_core::kv_store::{
     ATOMIC_SCAN_RECORDS, KeyRange, KvStore, Op, Order, ROW_KEY_LEN, StoreError, TABLES, Table, Visitor, WriteBatch, check_keys,
@@ -48,6 +48,8 @@ pub(super) struct History {
     /// Serializes the writers. It precedes `leaves`.
     writer: Mutex<()>,
     is_closed: AtomicBool,
+    /// The bytes of the new rows since the last [`prevent_rollback`](DiskEngine::prevent_rollback).
+    unflushed_bytes: AtomicU64,
     /// A reader gets the segments of its rows before it releases this lock.
     leaves: RwLock<Leaves>,
     space: SpaceWait,
@@ -63,6 +65,7 @@ impl History {
             segments,
             writer: Mutex::new(()),
             is_closed: AtomicBool::new(false),
+            unflushed_bytes: AtomicU64::new(0),
             leaves: RwLock::default(),
             space: SpaceWait::default(),
         };
@@ -356,6 +359,8 @@ impl KvStore for History {
         let mut rows = appended.rows.iter().copied().peekable();
         let changes = Vec::from_iter(ops.iter().map(|(key, _)| (*key, rows.next_if(|row| row.key == *key))));
         self.commit(batch, &changes)?;
+        self.unflushed_bytes
+            .fetch_add(appended.rows.iter().map(|row| row.bytes).sum(), Relaxed);
         let has_deletions = appended.rows.len() < changes.len();
         drop((appended, writer));
         if has_deletions && !self.space.is_enabled() {

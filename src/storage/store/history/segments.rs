@@ -216,11 +216,16 @@ impl Segments {
         if appends.reserved >= (segment.number, end + RESERVED_BYTES / 2) {
             return;
         }
+        let has_unsynced_names = appends.has_unsynced_names;
         drop(appends);
         // A partial allocation would take the last blocks from the small files of the member.
         if disk::writable_bytes(&file).is_ok_and(|bytes| bytes >= 4 * RESERVED_BYTES) {
             let _ = linux::allocate_without_growth(&file, end, RESERVED_BYTES);
             self.appends.lock().reserved = (segment.number, end + RESERVED_BYTES);
+        }
+        if has_unsynced_names {
+            // Rule 4. The next write or round reports a failure.
+            let _ = self.sync();
         }
     }
 

@@ -326,3 +326,16 @@ fn unreadable_segment_does_not_stop_the_cleaning() {
         assert_eq!(used_bytes(backend, dir), 1 + 46 * ROW_BYTES);
     });
 }
+
+#[test]
+#[cfg(feature = "rocksdb")]
+fn many_new_rows_make_rocksdb_flush() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = serving(StoreBackend::RocksDb, dir.path());
+    let has_flushed = || !fs::read_to_string(dir.path().join("STORE")).unwrap().contains("fence 0\n");
+    for (numbers, expected) in [(0..2000, false), (2000..2100, true)] {
+        put(&*store, numbers);
+        rounds(&*store, 1);
+        assert_eq!(has_flushed(), expected);
+    }
+}

@@ -538,14 +538,12 @@ fn rocksdb_loses_nothing_in_a_power_cut() {
 }
 
 #[test]
-#[ignore = "release: an optional engine"]
 fn store_sled_loses_nothing_in_a_power_cut() {
     survives("store-sled");
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
-#[ignore = "release: an optional engine"]
 fn store_rocksdb_loses_nothing_in_a_power_cut() {
     survives("store-rocksdb");
 }

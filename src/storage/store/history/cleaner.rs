@@ -67,9 +67,12 @@ impl History {
         due.retain(|segment| is_due(segment));
         due.sort_by_cached_key(|segment| segment.live_bytes.load(Relaxed));
         for segment in due {
-            self.segments.seal(&segment);
             let live_bytes = segment.live_bytes.load(Relaxed);
             if live_bytes == 0 {
+                self.segments.seal(&segment);
+                continue;
+            }
+            if segment.is_unreadable.load(Relaxed) {
                 continue;
             }
             if budget == 0 || self.is_closed.load(Relaxed) {
@@ -80,6 +83,8 @@ impl History {
                 self.remove_empty()?;
                 require(live_bytes + MIN_FREE_BYTES)?;
             }
+            // Until here, a tail keeps its reserved space.
+            self.segments.seal(&segment);
             budget = budget.saturating_sub(self.move_rows(&segment)?);
         }
         self.remove_empty()
@@ -102,6 +107,7 @@ impl History {
                     Ok(mut read) => read.try_for_each(|(row, bytes)| copies.push(row.key, [bytes, &[]]))?,
                     Err(error) => {
                         tracing::warn!(%error, "a file of the store keeps the space of its deleted values: check the disk");
+                        segment.is_unreadable.store(error.is_fault_of_disk(), Relaxed);
                         segment.age.store(0, Relaxed);
                         return Ok(cost);
                     }

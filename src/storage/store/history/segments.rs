@@ -49,6 +49,8 @@ pub(super) struct Segment {
     pub(super) keys: Mutex<Range<Key>>,
     /// The rounds of maintenance that have found it half empty.
     pub(super) age: AtomicU64,
+    /// A move has failed to read it.
+    pub(super) is_unreadable: AtomicBool,
     reader: Mutex<Option<Arc<File>>>,
     is_removed: AtomicBool,
 }
@@ -188,7 +190,7 @@ impl Segments {
             appends.unsynced.push_back((segment, file));
         }
         if end >= self.max_bytes {
-            appends.tails[tail as usize] = None;
+            end_tail(appends.tails[tail as usize].take());
         }
         Ok(())
     }
@@ -299,7 +301,7 @@ impl Segments {
     /// Ends the appends to a segment.
     pub(super) fn seal(&self, segment: &Segment) {
         for tail in &mut self.appends.lock().tails {
-            tail.take_if(|(tail, _)| tail.number == segment.number);
+            end_tail(tail.take_if(|(tail, _)| tail.number == segment.number));
         }
     }
 
@@ -322,6 +324,13 @@ impl Segments {
                 segment.is_removed.store(true, Relaxed);
             }
         }
+    }
+}
+
+/// Frees the reserved space of a former tail if possible.
+fn end_tail(tail: Option<OpenSegment>) {
+    if let Some((segment, file)) = tail {
+        let _ = file.set_len(segment.bytes.load(Relaxed));
     }
 }
 

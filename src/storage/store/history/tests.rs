@@ -339,3 +339,16 @@ fn many_new_rows_make_rocksdb_flush() {
         assert_eq!(has_flushed(), expected);
     }
 }
+
+#[test]
+fn full_segments_keep_no_reserved_space() {
+    with_each_engine(|backend, dir| {
+        let store = serving(backend, dir);
+        for start in (0..1000).step_by(10) {
+            put(&*store, start..start + 10);
+            rounds(&*store, 1);
+        }
+        let allocated = crate::disk::used_bytes(&dir.join(format!("{}-history", backend.name())));
+        assert!(allocated < 2 * used_bytes(backend, dir), "{allocated}");
+    });
+}

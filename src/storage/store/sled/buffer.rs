@@ -7,35 +7,52 @@ use metcd_core::kv_store::{Order, PackedTable, SMALL_PAGE};
 
 use crate::store::tagged::Change;
 
+/// A shorter key is not much larger than its packed record.
+const LONG_KEY_BYTES: usize = 48;
+
 /// Called with a key and its new value, or `None` for its deletion.
 type ChangeVisitor<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> ControlFlow<()>;
 
 /// One byte follows each value, so an empty record is a deletion.
 #[derive(Debug)]
-pub(super) struct Buffer(PackedTable);
+pub(super) struct Buffer {
+    records: PackedTable,
+    long_key_bytes: usize,
+}
 
 impl Buffer {
     pub(super) fn new() -> Buffer {
-        Buffer(PackedTable::new(SMALL_PAGE))
+        Buffer {
+            records: PackedTable::new(SMALL_PAGE),
+            long_key_bytes: 0,
+        }
     }
 
+    /// Returns the memory, or the size of the long keys if that is larger. Only the buffer shares their prefixes, and a close writes them all.
     pub(super) fn bytes(&self) -> usize {
-        self.0.heap()
+        self.records.heap().max(self.long_key_bytes)
     }
 
     pub(super) fn insert(&mut self, Change { key, value }: &Change) {
+        if key.len() >= LONG_KEY_BYTES && self.first(key..&successor(key), 1).is_empty() {
+            self.long_key_bytes += key.len();
+        }
         let record = value.as_ref().map_or_else(Arc::default, |value| [&value[..], &[0]].concat().into());
-        self.0.put(key, &record);
+        self.records.put(key, &record);
     }
 
+    /// The key must exist.
     pub(super) fn remove(&mut self, key: &[u8]) {
-        self.0.delete(key);
+        if key.len() >= LONG_KEY_BYTES {
+            self.long_key_bytes -= key.len();
+        }
+        self.records.delete(key);
     }
 
     pub(super) fn scan(&self, keys: Range<&[u8]>, order: Order, visit: ChangeVisitor<'_>) -> ControlFlow<()> {
         let mut flow = ControlFlow::Continue(());
         let bounds = (Bound::Included(keys.start), Bound::Excluded(keys.end));
-        self.0.scan(bounds, order, usize::MAX, &mut |key, record| {
+        self.records.scan(bounds, order, usize::MAX, &mut |key, record| {
             flow = visit(key, record.split_last().map(|(_, value)| value));
             flow
         });

@@ -364,3 +364,18 @@ fn records_that_fit_into_the_buffer_of_a_member_cause_no_write() {
     store.write(WriteBatch::default()).unwrap();
     assert!(store.index_cache_bytes() <= MIN_BUFFER_BYTES as u64 && records(&store) == 100);
 }
+
+#[test]
+fn versions_of_a_long_key_count_with_their_size_in_the_tree() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.max_buffered_bytes.store(200_000, Ordering::Relaxed);
+    for version in (0..1000_u32).chain(900..1000) {
+        let mut batch = WriteBatch::default();
+        batch.put(Table::Index, [&[b'k'; 2000][..], &version.to_be_bytes()].concat(), *b"v");
+        store.write(batch).unwrap();
+    }
+    assert!((1..100).contains(&store.buffer.read().first(&[]..&[u8::MAX], usize::MAX).len()));
+    store.close().unwrap();
+    assert_eq!(store.buffer.read().bytes(), 0);
+}

@@ -21,7 +21,7 @@ use crate::store::tagged::Change;
 
 /// The limit of the buffer until a member sets its own. The records of a unit test must reach the tree.
 pub(super) const MIN_BUFFER_BYTES: usize = if cfg!(test) { 8 << 10 } else { 8 << 20 };
-/// A close moves the whole buffer into the tree, which can take five seconds at this size.
+/// A close moves the whole buffer into the tree, which can take several seconds at this size.
 pub(super) const MAX_BUFFER_BYTES: usize = 32 << 20;
 /// sled splits a leaf with more entries.
 const LEAF_ENTRIES: usize = 16;

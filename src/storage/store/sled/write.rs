@@ -41,7 +41,8 @@ pub(crate) struct Writer {
     /// See [`MAX_UNFLUSHED_BYTES`].
     pub(super) unflushed_bytes: usize,
     deletions: u64,
-    tree_changes: u64,
+    /// Until then, this writer has left no garbage in the tree.
+    has_changed_tree: bool,
     /// The next key that leaves the full buffer. Keys leave it in turn, so each range collects changes for a whole round.
     cursor: Vec<u8>,
     /// The `CLEAN` marker exists, so further writes are not allowed.
@@ -67,7 +68,7 @@ impl Writer {
             newest_batch,
             unflushed_bytes: 0,
             deletions: 0,
-            tree_changes: 0,
+            has_changed_tree: false,
             cursor: Vec::new(),
             closed: false,
             has_failed: false,
@@ -122,7 +123,7 @@ impl Writer {
         if self.unflushed_bytes >= MAX_UNFLUSHED_BYTES {
             self.flush(engine)?;
         }
-        let (mut stale, former_changes) = (Vec::new(), self.tree_changes);
+        let mut stale = Vec::new();
         let mut buffered = buffer.write();
         for mut rest in changes.chunk_by(|a, b| a.key[0] == b.key[0]) {
             while !rest.is_empty() {
@@ -137,10 +138,6 @@ impl Writer {
                 self.set(engine, &chunk_key(key, n), None)?;
             }
         }
-        // A record that has never left the buffer leaves no garbage in the tree.
-        if self.tree_changes == former_changes {
-            return Ok(());
-        }
         self.drive_cleaner(engine, changes.iter().filter(|change| change.value.is_none()).count())
     }
 
@@ -153,7 +150,7 @@ impl Writer {
     ///
     /// The background thread of sled would move leaves too, but it syncs after each segment, and would write after a clean close.
     fn drive_cleaner(&mut self, engine: &Engine, deletions: usize) -> Result<(), StoreError> {
-        if deletions == 0 {
+        if deletions == 0 || !self.has_changed_tree {
             return Ok(());
         }
         let tree = engine.db.open_tree("cleaner").map_err(failed)?;
@@ -237,7 +234,7 @@ impl Writer {
             self.flush(engine)?;
         }
         self.unflushed_bytes += MIN_CHANGE_BYTES.max(tree_key.len() + sealed.as_ref().map_or(0, Vec::len));
-        self.tree_changes += 1;
+        self.has_changed_tree = true;
         let stored_key = engine.stored_key(tree_key);
         let former = match sealed {
             Some(sealed) => engine.db.insert(stored_key, sealed),

@@ -60,6 +60,14 @@ async fn lives_through_a_full_disk(file_system: &str, wal: &'static str, store: 
     assert_eq!(disk_full(&cluster).await, "0");
 
     deletes_make_room(&cluster, &disk).await;
+    if store == "sled" {
+        // A rebuild from an earlier snapshot needs the space of the deleted keys again (docs/sizing.md).
+        let snapshots = cluster.node(1).data_dir.join("snapshots");
+        soon("a snapshot without them", async || {
+            metcd_storage::disk::used_bytes(&snapshots) < 1 << 20
+        })
+        .await;
+    }
 
     cluster.node(1).kill();
     disk.fill(0);

@@ -146,8 +146,11 @@ async fn deletes_work_on_a_completely_full_disk_with_a_store_on_disk() {
         crate::stores::fill(&cluster, 0..200, "v").await;
         cluster.stop(1).await;
         cluster.start_member(1).await;
+        // A flush that loses its space to the filler stops RocksDB until space is freed, which other tests cover.
+        cluster.node(1).pause();
         std::fs::remove_file(cluster.node(1).data_dir.join("reserve")).unwrap();
         disk.fill(0);
+        cluster.node(1).resume();
         for n in 0..200 {
             let (status, response) = cluster.call(Method::DELETE, 1, &format!("/k/{n:04}"), None).await;
             assert_eq!(status, 204, "{response}");

@@ -93,8 +93,7 @@ async fn change(cluster: &mut Cluster, load: &Load, id: u64, program: &OsString)
     load.progress(100).await;
     let begun = Instant::now();
     cluster.stop(id).await;
-    let is_rollback =
-        std::env::var_os("METCD_OLD").as_ref() == Some(program) && cluster.node(id).runs().last().unwrap().program == binary();
+    let is_rollback = std::env::var_os("METCD_OLD").as_ref() == Some(program) && cluster.node(id).runs()[0].program == binary();
     if is_rollback {
         prepare_rollback(cluster, id, program).await;
     }

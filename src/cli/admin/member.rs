@@ -6,6 +6,7 @@ use metcd_client::{ClientError, Leader, Member, MemberDetail, Membership, NewMem
 use serde_json::{Value, json};
 
 use crate::cli::client::{Session, advice};
+use crate::cli::error::Message;
 use crate::cli::io::output::{self, Format, Table};
 use crate::cli::{CliError, print};
 
@@ -215,11 +216,18 @@ fn change_failed(error: ClientError) -> CliError {
         return error;
     }
     let metcd = advice::metcd();
-    CliError::Failed(format!(
-        "{error}. This change cannot be made without a quorum. If a majority is permanently lost, find the surviving data member with \
-         the highest applied index in `{metcd} status --serializable`, stop all members, and on that member, run \
-         `metcd recover --force-new-cluster --data-dir DIR`"
-    ))
+    let recovery = Message::of_commands([
+        format!(
+            "If a majority is permanently lost, find the surviving data member with the highest applied index in `{metcd} status \
+             --serializable`,"
+        ),
+        "stop all members, and on that member, run `metcd recover --force-new-cluster --data-dir DIR`".to_owned(),
+    ]);
+    error
+        .message()
+        .then(".", "This change cannot be made without a quorum")
+        .then(".", recovery)
+        .into()
 }
 
 fn show(session: &Session, what: &str, member: &Member) -> Result<(), CliError> {

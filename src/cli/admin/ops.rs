@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::quorum::{self, Observed, Verdict};
 use crate::cli::CliError;
 use crate::cli::client::{Session, advice};
+use crate::cli::error::Message;
 use crate::cli::io::output::{self, Format, Table, age, size};
 use crate::cli::io::verbatim::Verbatim;
 
@@ -229,7 +230,7 @@ fn note_releases(seen: &[MemberRow]) {
 
 /// A warning about the store, from `/status` or `/health`.
 struct StoreProblem {
-    message: String,
+    message: Message,
     is_failed_read: bool,
 }
 
@@ -237,7 +238,7 @@ fn full_store(text: Option<&str>, shortage: Option<&Shortage>) -> Option<StorePr
     let text = text?;
     let reason = advice::with_commands(|commands| advice::of_shortage(text, shortage, commands));
     Some(StoreProblem {
-        message: format!("writes fail, {reason}"),
+        message: Message::from("writes fail, ") + reason,
         is_failed_read: false,
     })
 }
@@ -247,8 +248,8 @@ fn store_warning(text: Option<&str>, details: Option<&Value>) -> Option<StorePro
     Some(StoreProblem {
         is_failed_read: matches!(warning, Some(StoreWarning::FailedRead { .. })),
         message: match warning {
-            Some(warning) => advice::with_commands(|commands| warning.message(commands)),
-            None => advice::of_server(text),
+            Some(warning) => advice::with_commands(|commands| Message::of_commands(warning.message(commands))),
+            None => advice::of_server(text).into(),
         },
     })
 }
@@ -256,7 +257,7 @@ fn store_warning(text: Option<&str>, details: Option<&Value>) -> Option<StorePro
 impl StoreProblem {
     /// Prints the warning, and the largest prefixes if the user can read all keys and the scan is fast.
     async fn warn(&self, session: &Session, place: &str) {
-        output::warn_in_steps(&format!("warning: {place}{}", self.message));
+        output::warn_in_steps(&(Message::from(format!("warning: {place}")) + self.message.clone()));
         if self.is_failed_read {
             return;
         }

@@ -10,6 +10,7 @@ use metcd_storage::snapshot::etcd::{EtcdFileError, is_etcd_file};
 use metcd_storage::snapshot::{SnapshotError, verify_file};
 
 use super::online::args::{OnlineArgs, excludes_directory, requires_keys};
+use crate::cli::error::Message;
 use crate::cli::io::foreign::{self, Foreign};
 use crate::cli::io::output::warn;
 use crate::cli::serve::ConfigArgs;
@@ -132,7 +133,8 @@ pub(crate) fn unusable(input: &SnapshotInput, error: &SnapshotError) -> CliError
     if let SnapshotError::Corrupt(_) = error
         && let Some(Foreign { what, way }) = foreign::recognise_file(&input.path)
     {
-        return CliError::Failed(format!("{} is {what}, not a metcd snapshot: {way}", input.name));
+        return (Message::from(format!("{} is {what}, not a metcd snapshot: ", input.name)) + Message::of_commands(way.iter().copied()))
+            .into();
     }
     let advice = match error {
         SnapshotError::Corrupt(_) => "use another backup (create one with metcd snapshot save)",

@@ -20,6 +20,7 @@ use tokio::sync::OnceCell;
 
 use super::batch::{Batch, Write};
 use crate::cli::client::{Session, advice};
+use crate::cli::error::Message;
 use crate::cli::io::output::{argument, size, warn};
 
 /// Counted for each version, in addition to its key and value.
@@ -73,14 +74,14 @@ struct Used {
 pub(in crate::cli) struct Shortfall {
     pub(in crate::cli) cause: String,
     /// An instruction that deletes nothing.
-    pub(in crate::cli) remedy: String,
+    pub(in crate::cli) remedy: Message,
     /// False if the writes are known not to fit after a compaction either, or if the disk is the limit.
     pub(in crate::cli) can_compaction_help: bool,
 }
 
 impl From<Shortfall> for crate::cli::CliError {
     fn from(Shortfall { cause, remedy, .. }: Shortfall) -> Self {
-        Self::Failed(format!("{cause}: {remedy}"))
+        (Message::from(cause) + ": " + remedy).into()
     }
 }
 
@@ -98,7 +99,7 @@ impl Shortfall {
         let Some(reported) = reported else {
             return Shortfall {
                 cause: format!("{detail} (quota_exceeded)"),
-                remedy: "add space or raise the limit".to_owned(),
+                remedy: "add space or raise the limit".into(),
                 can_compaction_help: false,
             };
         };
@@ -109,7 +110,11 @@ impl Shortfall {
         let shortage = advice::details::<Shortage>(reported.details.as_ref());
         Shortfall {
             cause: format!("{} (quota_exceeded)", reported.cause),
-            remedy: shortage.map_or_else(|| advice::with_note(&reported.remedy, flags), |shortage| shortage.remedy(commands)),
+            remedy: match shortage {
+                Some(quota @ Shortage::Prefix { .. }) => Message::of_commands([quota.remedy(commands)]),
+                Some(shortage) => shortage.remedy(commands).into(),
+                None => advice::with_note(&reported.remedy, flags).into(),
+            },
             can_compaction_help: reported.limit != "disk",
         }
     }
@@ -117,7 +122,7 @@ impl Shortfall {
     fn and(self, other: Shortfall) -> Shortfall {
         Shortfall {
             cause: format!("{}; {}", self.cause, other.cause),
-            remedy: format!("{}, {}", self.remedy, other.remedy),
+            remedy: self.remedy.then(",", other.remedy),
             can_compaction_help: self.can_compaction_help && other.can_compaction_help,
         }
     }
@@ -398,7 +403,7 @@ impl Space {
         }
         Some(Shortfall {
             cause: format!("{cause} (quota_exceeded)"),
-            remedy: remedy.to_owned(),
+            remedy: remedy.into(),
             can_compaction_help: false,
         })
     }
@@ -525,15 +530,15 @@ impl Limit {
         )
     }
 
-    fn remedy(&self, bytes: u64, flags: &str) -> String {
+    fn remedy(&self, bytes: u64, flags: &str) -> Message {
         let unit = if bytes < 10 << 20 { 1 << 10 } else { 1 << 20 };
         let max_bytes = (bytes + 1).next_multiple_of(unit);
         if self.scope == Scope::Store {
             let max = format_size(max_bytes);
-            return format!("restart each member with limits.max_store_bytes of {max} if its memory and disk suffice");
+            return format!("restart each member with limits.max_store_bytes of {max} if its memory and disk suffice").into();
         }
         let arguments = quota_arguments(&self.prefix, self.scope == Scope::EachChild, max_bytes);
-        format!("run `metcd{flags} quota set {arguments}` as an administrator")
+        Message::of_commands([format!("run `metcd{flags} quota set {arguments}` as an administrator")])
     }
 }
 
@@ -548,13 +553,14 @@ mod tests {
         let mut field: Reported = serde_json::from_value(field).unwrap();
         let shortage = Shortfall::of_rejection("full: very: compact the history: now", Some(&field), " --local");
         assert_eq!(shortage.cause, "full: very (quota_exceeded)");
-        assert_eq!(shortage.remedy, "raise the quota with `metcd --local quota set a 2B`");
+        assert_eq!(shortage.remedy.to_string(), "raise the quota with `metcd --local quota set a 2B`");
         field.details = None;
-        assert_eq!(Shortfall::of_rejection("", Some(&field), "").remedy, "any wording");
+        assert_eq!(Shortfall::of_rejection("", Some(&field), "").remedy.to_string(), "any wording");
         field.remedy = "run `metcd quota set p/ 2`".to_owned();
         assert!(
             Shortfall::of_rejection("", Some(&field), " --local")
                 .remedy
+                .to_string()
                 .contains("add --local to")
         );
     }

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::cli::CliError;
+use crate::cli::error::Message;
 
 /// The flags of this process that select the cluster.
 static FLAGS: Mutex<String> = Mutex::new(String::new());
@@ -54,7 +55,7 @@ pub(crate) fn details<T: DeserializeOwned>(field: Option<&Value>) -> Option<T> {
 }
 
 /// Writes a message with the commands for the same cluster.
-pub(crate) fn with_commands(message: impl FnOnce(Commands<'_>) -> String) -> String {
+pub(crate) fn with_commands(message: impl FnOnce(Commands<'_>) -> Message) -> Message {
     message(Commands {
         metcd: &metcd(),
         ..Commands::PLAIN
@@ -62,22 +63,27 @@ pub(crate) fn with_commands(message: impl FnOnce(Commands<'_>) -> String) -> Str
 }
 
 /// Returns the message of a shortage, for which the server has sent `text`.
-pub(crate) fn of_shortage(text: &str, reported: Option<&Reported>, commands: Commands<'_>) -> String {
-    let Some(reported) = reported else { return of_server(text) };
+pub(crate) fn of_shortage(text: &str, reported: Option<&Reported>, commands: Commands<'_>) -> Message {
+    let Some(reported) = reported else { return of_server(text).into() };
     match details::<Shortage>(reported.details.as_ref()) {
-        Some(shortage) => format!("{}: {}", reported.cause, shortage.advice(commands)),
-        None => of_server(text),
+        Some(shortage) => Message::from(&reported.cause) + ": " + Message::of_commands(shortage.advice(commands)),
+        None => of_server(text).into(),
     }
 }
 
 /// Returns the message of an error, with the remedies of the command line instead of those for HTTP clients.
-pub(crate) fn of_error(error: &ClientError, commands: Commands<'_>) -> String {
+pub(crate) fn of_error(error: &ClientError, commands: Commands<'_>) -> Message {
     let Some(problem) = error.problem() else {
-        return error.to_string();
+        return error.to_string().into();
     };
-    let mut shown = problem.clone();
-    shown.detail = detail(problem, commands);
-    shown.to_string()
+    let detail = match problem.code.as_str() {
+        "quota_exceeded" => of_shortage(&problem.detail, problem.shortage.as_ref(), commands),
+        _ => detail(problem, commands).into(),
+    };
+    // The code and the outcome follow the detail.
+    let mut rest = problem.clone();
+    rest.detail.clear();
+    detail + rest.to_string()
 }
 
 fn detail(problem: &Problem, commands: Commands<'_>) -> String {
@@ -86,7 +92,6 @@ fn detail(problem: &Problem, commands: Commands<'_>) -> String {
         return steps.message(metcd);
     }
     match (problem.code.as_str(), problem.waited_for.as_deref()) {
-        ("quota_exceeded", _) => of_shortage(detail, problem.shortage.as_ref(), commands),
         ("no_leader", _) => format!(
             "no leader accepted the request before the timeout. If `{metcd} status` shows a `leader`, increase --timeout. Otherwise \
              check that a majority of the members is running. Reads with --serializable need no leader"
@@ -116,13 +121,13 @@ impl From<ClientError> for CliError {
         }
         let message = with_commands(|commands| of_error(&error, commands));
         match &error {
-            ClientError::Invalid(_) => CliError::Usage(message),
-            ClientError::Refused(problem) if problem.code == "unauthenticated" => CliError::Unauthenticated(message),
+            ClientError::Invalid(_) => CliError::usage(message),
+            ClientError::Refused(problem) if problem.code == "unauthenticated" => CliError::Unauthenticated(message.to_string()),
             ClientError::Unreachable(_)
             | ClientError::Lost { .. }
             | ClientError::Deadline { .. }
             | ClientError::Refused(_)
-            | ClientError::Protocol(_) => CliError::Failed(message),
+            | ClientError::Protocol(_) => message.into(),
         }
     }
 }
@@ -140,7 +145,7 @@ mod tests {
             metcd: "metcd --local=c",
             deleted: "--prefix a",
         };
-        of_error(&ClientError::Refused(serde_json::from_value(problem).unwrap()), commands)
+        of_error(&ClientError::Refused(serde_json::from_value(problem).unwrap()), commands).to_string()
     }
 
     #[test]
@@ -170,7 +175,7 @@ mod tests {
             ..Commands::PLAIN
         };
         assert_eq!(
-            of_error(&ClientError::Refused(serde_json::from_value(problem).unwrap()), commands),
+            of_error(&ClientError::Refused(serde_json::from_value(problem).unwrap()), commands).to_string(),
             "the name `metcd du` is taken: run `metcd --local=c member remove 4` first (member_exists)"
         );
     }

@@ -245,7 +245,7 @@ impl Reader<'_> {
         let mut value = read_input(path, "limits.max_value_bytes", MAX_VALUE_BYTES)?;
         self.add_size(value.len())?;
         if recognise(&value) == Some(LFS) {
-            return Err(unreadable(path, format!("it is {}: {}", LFS.what, LFS.way)));
+            return Err(unreadable(path, format!("it is {}: {}", LFS.what, LFS.way.join(" "))));
         }
         if !self.args.exact {
             if let Some(setting) = trimmed_setting(&value) {

@@ -59,6 +59,7 @@ use super::client::args::bytes;
 use super::io::foreign::{self, Foreign};
 use super::io::output::{hint, shortened, warn};
 use super::io::progress::{Unit, progress};
+use crate::cli::error::Message;
 
 /// The flag of `consul kv import` adds its prefix.
 const ONLY_SELECTS: &str = "In this format, --prefix selects keys. Only the formats env and properties put it before each name";
@@ -155,7 +156,7 @@ impl InputArgs {
     /// Selects the format of the input, and rejects input that has none.
     fn format_of(&self, input: &Input, outcome: &str) -> Result<FileFormat, CliError> {
         if let Some(Foreign { what, way }) = foreign::recognise(input.head()) {
-            return Err(CliError::Failed(format!("{} is {what}: {way}", input.name)));
+            return Err((Message::from(format!("{} is {what}: ", input.name)) + Message::of_commands(way.iter().copied())).into());
         }
         let mut head = Vec::new();
         // The head can end within a character, so the first pass reports invalid bytes. An early NUL would hide the format.
@@ -494,8 +495,8 @@ impl<'a> Import<'a> {
         match (result, &self.sink) {
             (Ok(()), _) => self.conclude(&input.name, lists.as_ref()).await,
             (Err(CliError::ReaderGone), _) => Err(CliError::ReaderGone),
-            (Err(error), Sink::Check(_)) => Err(error.reworded(format!("{error}; {NOTHING_IMPORTED}"))),
-            (Err(error), _) => Err(error.reworded(format!("{error}; {} before", self.so_far()))),
+            (Err(error), Sink::Check(_)) => Err(error.between("", &format!("; {NOTHING_IMPORTED}"))),
+            (Err(error), _) => Err(error.between("", &format!("; {} before", self.so_far()))),
         }
     }
 
@@ -514,22 +515,20 @@ impl<'a> Import<'a> {
         let truncated = lists
             .and_then(|lists| self.end.missing(lists, self))
             .map(|why| format!("{name} {why}"));
-        let mut faults = Vec::from_iter(self.too_large().into_iter().chain(truncated));
+        let mut faults = Vec::from_iter(self.too_large().into_iter().chain(truncated).map(Message::from));
         let shortage = match &mut self.sink {
             Sink::Check(check) => check.shortage().await,
             Sink::Preview(preview) => preview.space.shortage(self.session).await,
             Sink::Cluster { .. } => None,
         };
         if let Some(Shortfall { cause, remedy, .. }) = shortage {
-            faults.push(format!("{cause}. Before the import, {remedy}"));
+            faults.push(Message::from(cause).then(".", "Before the import, ") + remedy);
         }
-        if faults.is_empty() {
-            return Ok(());
+        match faults.into_iter().reduce(|earlier, fault| earlier + "; " + fault) {
+            None => Ok(()),
+            Some(faults) if is_check => Err((faults + "; " + NOTHING_IMPORTED).into()),
+            Some(faults) => Err(faults.into()),
         }
-        if is_check {
-            faults.push(NOTHING_IMPORTED.to_owned());
-        }
-        Err(CliError::Failed(faults.join("; ")))
     }
 
     fn warn_of_omissions(&self, can_be_for_consul: bool) {
@@ -708,18 +707,20 @@ impl<'a> Import<'a> {
             Some(undo) => undo,
             None => undo.insert(Undo::begin(self.session).await?),
         };
-        undo.write(writer, &batch, count).await.map_err(|BatchError { first, last, error }| {
-            let error = match Shortfall::of_error(self.session, &error) {
-                Some(Shortfall { cause, remedy, .. }) => CliError::Failed(format!(
-                    "{cause}: {remedy}. If the input is an export of an earlier revision, do not compact the history before it is in a file"
-                )),
-                None => error.into(),
-            };
-            error.reworded(match first.origin == last.origin {
-                true => format!("{}: {error}", described(first)),
-                false => format!("lines {} to {}: {error}", first.origin, last.origin),
+        undo.write(writer, &batch, count)
+            .await
+            .map_err(|BatchError { first, last, error }| {
+                let error = match Shortfall::of_error(self.session, &error) {
+                    Some(shortfall) => CliError::from(shortfall)
+                        .with_remedy("If the input is an export of an earlier revision, do not compact the history before it is in a file"),
+                    None => error.into(),
+                };
+                let place = match first.origin == last.origin {
+                    true => format!("{}: ", described(first)),
+                    false => format!("lines {} to {}: ", first.origin, last.origin),
+                };
+                error.between(&place, "")
             })
-        })
     }
 
     /// Removes the writes that would detach an existing key from its lease.

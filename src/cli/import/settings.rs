@@ -12,6 +12,7 @@ use super::json::InputError;
 use super::lists::JsonMap;
 use super::{FileFormat, InputArgs, NAMED, before_any_write, table};
 use crate::cli::CliError;
+use crate::cli::error::Message;
 use crate::cli::io::output::{shortened, warn};
 
 const NOTHING_WRITTEN: &str = "nothing was written";
@@ -55,11 +56,11 @@ impl InputArgs {
         // With an explicit format, `key` and `value` can be two settings.
         let is_list = self.format.is_none() || has(&["mod_revision", "ModifyIndex", "end"]) || !overridden.is_empty();
         if format == FileFormat::JsonMap && ((has_entry && is_list) || is_only_an_end) {
-            return Err(CliError::Failed(format!(
-                "{} looks like an export, and its fields are no settings: use `metcd import` without a format. The source of a sync comes \
-                 from `metcd export --directory`; {outcome}",
-                input.name
-            )));
+            let name = &input.name;
+            return Err(CliError::from(Message::of_commands([
+                format!("{name} looks like an export, and its fields are no settings: use `metcd import` without a format."),
+                format!("The source of a sync comes from `metcd export --directory`; {outcome}"),
+            ])));
         }
         for (index, earlier, line) in overridden.iter().take(NAMED as usize) {
             let key = shortened(&settings[*index].1.key);

@@ -12,52 +12,63 @@ pub(crate) const HEAD_BYTES: usize = 512;
 pub(crate) struct Foreign {
     /// Description, such as `an etcd database (bolt)`.
     pub what: &'static str,
-    /// Instructions for migrating the data.
-    pub way: &'static str,
+    /// The steps that migrate the data.
+    pub way: &'static [&'static str],
 }
 
 const ETCD: Foreign = Foreign {
     what: "an etcd database (bolt)",
-    way: "restore it as a new cluster with `metcd snapshot restore FILE --data-dir DIR`, or copy a running etcd with `metcd import \
-     --from-etcd URL`",
+    way: &[
+        "restore it as a new cluster with `metcd snapshot restore FILE --data-dir DIR`,",
+        "or copy a running etcd with `metcd import --from-etcd URL`",
+    ],
 };
 const REDIS: Foreign = Foreign {
     what: "a Redis file (RDB or AOF)",
-    way: "copy the strings of a running Redis with `redis-cli --scan | while IFS= read -r k; do metcd put -- \"$k\" \"$(redis-cli get \
+    way: &[
+        "copy the strings of a running Redis with `redis-cli --scan | while IFS= read -r k; do metcd put -- \"$k\" \"$(redis-cli get \
      \"$k\")\" </dev/null; done`",
+    ],
 };
 const CONSUL: Foreign = Foreign {
     what: "a snapshot of Consul",
-    way: "copy a running Consul with `consul kv export | metcd import`. To load this file into Consul, run `consul snapshot restore FILE`",
+    way: &[
+        "copy a running Consul with `consul kv export | metcd import`. To load this file into Consul, run `consul snapshot restore FILE`",
+    ],
 };
 const GZIP: Foreign = Foreign {
     what: "compressed with gzip",
-    way: "decompress it with `zcat FILE`, into a file or `| metcd import`. For a snapshot of Consul, use `consul kv export | metcd import`",
+    way: &[
+        "decompress it with `zcat FILE`, into a file or `| metcd import`. For a snapshot of Consul, use `consul kv export | metcd import`",
+    ],
 };
 const ZSTD: Foreign = Foreign {
     what: "compressed with zstd",
-    way: "decompress it with `zstdcat FILE`, into a file or `| metcd import`",
+    way: &["decompress it with `zstdcat FILE`, into a file or `| metcd import`"],
 };
 const XZ: Foreign = Foreign {
     what: "compressed with xz",
-    way: "decompress it with `xzcat FILE`, into a file or `| metcd import`",
+    way: &["decompress it with `xzcat FILE`, into a file or `| metcd import`"],
 };
 const BZIP2: Foreign = Foreign {
     what: "compressed with bzip2",
-    way: "decompress it with `bzcat FILE`, into a file or `| metcd import`",
+    way: &["decompress it with `bzcat FILE`, into a file or `| metcd import`"],
 };
 const ZIP: Foreign = Foreign {
     what: "a ZIP archive",
-    way: "extract it with `unzip -p FILE`, into a file or `| metcd import`. Save a spreadsheet as CSV for `metcd import --format csv`",
+    way: &["extract it with `unzip -p FILE`, into a file or `| metcd import`. Save a spreadsheet as CSV for `metcd import --format csv`"],
 };
 const SNAPSHOT: Foreign = Foreign {
     what: "a snapshot of metcd",
-    way: "restore it as a new cluster with `metcd snapshot restore FILE --data-dir DIR`. To create input for `metcd import`, use \
-     `metcd export`",
+    way: &[
+        "restore it as a new cluster with `metcd snapshot restore FILE --data-dir DIR`.",
+        "To create input for `metcd import`,",
+        "use `metcd export`",
+    ],
 };
 pub(crate) const LFS: Foreign = Foreign {
     what: "a pointer of Git LFS",
-    way: "fetch its content with `git lfs pull`",
+    way: &["fetch its content with `git lfs pull`"],
 };
 
 /// Offset and little-endian value of the magic number of bolt.

@@ -8,6 +8,5 @@ pub(super) mod paths;
 pub(super) mod process;
 pub(super) mod progress;
 pub(super) mod signals;
-mod steps;
 pub(super) mod verbatim;
 pub(super) mod watchdog;

@@ -17,6 +17,7 @@ use unicode_width::UnicodeWidthStr as _;
 use unit_prefix::NumberPrefix;
 
 use crate::cli::CliError;
+use crate::cli::error::Message;
 use metcd_client::text::escape::visible_json;
 pub(in crate::cli) use metcd_client::text::escape::{is_unseen, push_visible, visible};
 pub(in crate::cli) use metcd_server::quoting::argument;
@@ -110,9 +111,9 @@ pub(crate) fn warn(text: &str) {
 }
 
 /// Like [`warn`], but each of several advised commands gets its own line.
-pub(in crate::cli) fn warn_in_steps(text: &str) {
-    for (number, line) in super::steps::lines(text).iter().enumerate() {
-        print_error(&format!("{} {line}", if number == 0 { "metcd:" } else { " " }));
+pub(in crate::cli) fn warn_in_steps(message: &Message) {
+    for (number, line) in message.lines().iter().enumerate() {
+        print_error(&format!("{} {}", if number == 0 { "metcd:" } else { " " }, one_line(line)));
     }
 }
 
@@ -254,7 +255,7 @@ impl CliError {
     /// Like [`say`](Self::say), but each of several advised commands gets its own line. The error of a server stays one line of its log.
     pub(in crate::cli) fn say_in_steps(&self) {
         if !self.is_silent() {
-            warn_in_steps(&one_line(&self.to_string()));
+            warn_in_steps(&self.message());
         }
     }
 

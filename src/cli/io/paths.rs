@@ -28,10 +28,9 @@ pub(crate) fn explain_at_sign(error: CliError, args: &[OsString]) -> CliError {
         let exists = |name: &str| name == "-" || find_home(Path::new(name)).is_ok_and(|path| path.exists());
         typed.strip_prefix('@').is_some_and(exists) && !Path::new(typed).exists()
     });
-    error.map_message(
-        |message| match mistaken.find(|typed| message.contains(typed) && message.contains("(os error 2)")) {
-            Some(typed) => format!("{message}. Omit the @: write {}", typed.get(1..).unwrap_or_default()),
-            None => message,
-        },
-    )
+    let message = error.to_string();
+    match mistaken.find(|typed| message.contains(typed) && message.contains("(os error 2)")) {
+        Some(typed) => error.with_remedy(&format!("Omit the @: write {}", typed.get(1..).unwrap_or_default())),
+        None => error,
+    }
 }

@@ -38,7 +38,7 @@ fn with_prefix(error: ClientError, prefix: &[u8]) -> CliError {
         return error.into();
     }
     let (metcd, deleted) = (&advice::metcd(), &confirmed_prefix_flag(prefix));
-    CliError::Failed(advice::of_error(&error, Commands { metcd, deleted }))
+    advice::of_error(&error, Commands { metcd, deleted }).into()
 }
 
 /// Deletes the keys of a prefix in key order. Returns their number with the last revision, and the first revision that deleted keys.
@@ -56,9 +56,10 @@ pub(crate) async fn delete(session: &Session, prefix: &[u8]) -> Result<(Deleted,
         Err(error) if total == 0 => Err(with_prefix(error, prefix)),
         Err(error) => {
             let error = with_prefix(error, prefix);
-            Err(error.reworded(format!(
-                "{error}: at least {total} keys were deleted, repeat the command for the rest"
-            )))
+            Err(error.between(
+                "",
+                &format!(": at least {total} keys were deleted, repeat the command for the rest"),
+            ))
         }
     }
 }

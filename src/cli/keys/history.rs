@@ -18,6 +18,7 @@ use crate::cli::changes::show::Effect;
 use crate::cli::changes::space::{Shortfall, Space};
 use crate::cli::client::args::{Keys, PrefixFlag, bytes, key, warn_of_unmatched_wildcard};
 use crate::cli::client::{Session, advice};
+use crate::cli::error::Message;
 use crate::cli::io::output::{self, Format};
 
 /// `metcd diff`
@@ -234,11 +235,12 @@ fn had_a_lease(session: &Session, key: &[u8], revision: u64) -> CliError {
     let typed = session.key_as_typed(key);
     let separator = if key.starts_with(b"-") { "-- " } else { "" };
     let metcd = advice::metcd();
-    CliError::Failed(format!(
-        "{typed} is not restored, because it had a lease and would never expire without it. To keep the key, save its value: \
-         `{metcd} get --revision {revision} {separator}{typed} >FILE`. Then write it with a new TTL: \
-         `{metcd} put --ttl 1h {separator}{typed} - <FILE`"
-    ))
+    let steps = Message::of_commands([
+        format!("To keep the key, save its value: `{metcd} get --revision {revision} {separator}{typed} >FILE`."),
+        format!("Then write it with a new TTL: `{metcd} put --ttl 1h {separator}{typed} - <FILE`"),
+    ]);
+    let cause = format!("{typed} is not restored, because it had a lease and would never expire without it");
+    Message::from(cause).then(".", steps).into()
 }
 
 /// Returns the options that read one change, without values.

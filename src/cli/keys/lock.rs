@@ -275,7 +275,7 @@ async fn acquire(session: &Session, lock: &mut Lock, name: &[u8], value: Option<
         // A removal by an administrator is final. It is noticed at the next renewal, after a third of the TTL.
         let had_outage = lock.renewed().borrow().elapsed() > args.ttl / 2;
         let is_in_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
-        if !(matches!(result, Err(CliError::Failed(_))) && had_outage && is_in_time) {
+        if !(matches!(result, Err(CliError::Failed(_) | CliError::Advised(_))) && had_outage && is_in_time) {
             return result;
         }
         output::warn("the place in the queue is lost in an outage, trying to queue again");

@@ -9,7 +9,7 @@ use metcd_client::{ClientError, HistoryOptions, KeyValue, Range};
 
 use super::history::one_change;
 use crate::cli::CliError;
-use crate::cli::backup::online::history::OTHER_SOURCES;
+use crate::cli::backup::online::history::advise_other_sources;
 use crate::cli::changes::batch::{Batch, BatchWriter, KeyResult, Write, has_revision};
 use crate::cli::changes::compare::{Difference, read_keys, readable_ranges};
 use crate::cli::changes::guard::{self, Attempt, keys_between};
@@ -248,9 +248,9 @@ async fn read(session: &Session, revision: u64) -> Result<Inverse, CliError> {
 
 fn not_covered(revision: u64, error: ClientError) -> CliError {
     match error.problem().and_then(|problem| problem.compacted_revision) {
-        Some(oldest) => CliError::Failed(format!(
+        Some(oldest) => advise_other_sources(format!(
             "cannot revert revision {revision}, because the history starts at revision {oldest} (compacted). The earlier values are only \
-             in backups: sync an older commit, or {OTHER_SOURCES}"
+             in backups: sync an older commit, or"
         )),
         None => error.into(),
     }

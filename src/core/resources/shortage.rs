@@ -29,8 +29,10 @@ impl Commands<'_> {
         format!("delete keys and compact the history with `{} compact --all`", self.metcd)
     }
 
-    fn shrink_store(self) -> String {
-        format!("find the largest prefixes with `{} du`, then {}", self.metcd, self.delete_keys())
+    /// Returns two steps between two texts.
+    fn shrink_store(self, before: &str, after: &str) -> Vec<String> {
+        let find = format!("{before}find the largest prefixes with `{} du`,", self.metcd);
+        vec![find, format!("then {}{after}", self.delete_keys())]
     }
 }
 
@@ -113,27 +115,30 @@ impl Shortage {
         }
     }
 
-    /// Returns all remedies.
-    pub fn advice(&self, commands: Commands<'_>) -> String {
-        let (Commands { metcd, deleted }, delete_keys, shrink_store) = (commands, commands.delete_keys(), commands.shrink_store());
+    /// Returns all remedies, in one step for each command.
+    pub fn advice(&self, commands: Commands<'_>) -> Vec<String> {
+        let (Commands { metcd, deleted }, delete_keys) = (commands, commands.delete_keys());
         let in_batches = format!("delete fewer keys at once (`{metcd} del {deleted} --batches`)");
         match self {
-            Self::Prefix { .. } => format!("{}, or {delete_keys}", self.remedy(commands)),
-            Self::Store { .. } => format!("raise the limit, or {shrink_store}"),
-            Self::StoreInMemory { .. } => format!("{shrink_store}, or add memory"),
-            Self::List => "select a smaller range, or use a plain list".to_owned(),
-            Self::History => "select a smaller range, or add memory".to_owned(),
-            Self::Leases => "list the keys instead, which name their leases, or add memory".to_owned(),
-            Self::Selection => "set a lower limit, narrow the range, or add memory".to_owned(),
-            Self::Deletion => format!("{in_batches}, or add memory"),
-            Self::DeletionInMemory { revision } => {
-                format!("{in_batches}. If that also fails, add memory, or discard all history with `{metcd} compact {revision}`")
-            }
-            Self::Disk { .. } => format!("{delete_keys}, or free disk space to resume writes"),
+            Self::Prefix { .. } => vec![format!("{},", self.remedy(commands)), format!("or {delete_keys}")],
+            Self::Store { .. } => commands.shrink_store("raise the limit, or ", ""),
+            Self::StoreInMemory { .. } => commands.shrink_store("", ", or add memory"),
+            Self::List => vec!["select a smaller range, or use a plain list".to_owned()],
+            Self::History => vec!["select a smaller range, or add memory".to_owned()],
+            Self::Leases => vec!["list the keys instead, which name their leases, or add memory".to_owned()],
+            Self::Selection => vec!["set a lower limit, narrow the range, or add memory".to_owned()],
+            Self::Deletion => vec![format!("{in_batches}, or add memory")],
+            Self::DeletionInMemory { revision } => vec![
+                format!("{in_batches}."),
+                format!("If that also fails, add memory, or discard all history with `{metcd} compact {revision}`"),
+            ],
+            Self::Disk { .. } => vec![format!("{delete_keys}, or free disk space to resume writes")],
             Self::DiskForCopy { .. } => {
-                format!("{delete_keys} until the rest fits into the free space, or free disk space to resume writes")
+                vec![format!(
+                    "{delete_keys} until the rest fits into the free space, or free disk space to resume writes"
+                )]
             }
-            Self::DiskSize { .. } => self.remedy(commands),
+            Self::DiskSize { .. } => vec![self.remedy(commands)],
         }
     }
 
@@ -158,7 +163,7 @@ impl Shortage {
 
 impl fmt::Display for Shortage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.cause(), self.advice(Commands::PLAIN))
+        write!(f, "{}: {}", self.cause(), self.advice(Commands::PLAIN).join(" "))
     }
 }
 
@@ -171,13 +176,16 @@ pub struct NearlyFull {
 }
 
 impl NearlyFull {
-    pub(crate) fn message(self, commands: Commands<'_>) -> String {
-        let shrink_store = commands.shrink_store();
-        let limit_and_advice = match self.mebibytes {
-            None => format!("limits.max_store_bytes: raise the limit, or {shrink_store}"),
-            Some(mebibytes) => format!("its space in this member's {mebibytes} MiB of memory: {shrink_store}, or add memory"),
-        };
-        format!("the store is nearly full, it uses {} % of {limit_and_advice}", self.percent)
+    /// Returns the steps of the message, which begins with `intro`.
+    pub(crate) fn message(self, intro: &str, commands: Commands<'_>) -> Vec<String> {
+        let cause = format!("{intro}the store is nearly full, it uses {} % of", self.percent);
+        match self.mebibytes {
+            None => commands.shrink_store(&format!("{cause} limits.max_store_bytes: raise the limit, or "), ""),
+            Some(mebibytes) => {
+                let cause = format!("{cause} its space in this member's {mebibytes} MiB of memory: ");
+                commands.shrink_store(&cause, ", or add memory")
+            }
+        }
     }
 }
 
@@ -191,18 +199,19 @@ pub enum StoreWarning {
 }
 
 impl StoreWarning {
-    pub fn message(&self, commands: Commands<'_>) -> String {
+    /// Returns the message, in one step for each command.
+    pub fn message(&self, commands: Commands<'_>) -> Vec<String> {
         match self {
-            Self::FailedRead { reason } => reason.clone(),
-            Self::SmallDisk { nearly_full: None } => TOO_SMALL.to_owned(),
-            Self::SmallDisk { nearly_full: Some(full) } => format!("{TOO_SMALL}. Also, {}", full.message(commands)),
-            Self::NearlyFull(full) => full.message(commands),
+            Self::FailedRead { reason } => vec![reason.clone()],
+            Self::SmallDisk { nearly_full: None } => vec![TOO_SMALL.to_owned()],
+            Self::SmallDisk { nearly_full: Some(full) } => [vec![format!("{TOO_SMALL}.")], full.message("Also, ", commands)].concat(),
+            Self::NearlyFull(full) => full.message("", commands),
         }
     }
 }
 
 impl fmt::Display for StoreWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message(Commands::PLAIN))
+        f.write_str(&self.message(Commands::PLAIN).join(" "))
     }
 }

@@ -51,7 +51,7 @@ impl Verdicts {
 
     /// Returns the warning if a store of size `bytes` is nearly full, but not full.
     pub fn warning(&self, bytes: u64) -> Option<String> {
-        self.nearly_full(bytes).map(|full| full.message(Commands::PLAIN))
+        self.nearly_full(bytes).map(|full| full.message("", Commands::PLAIN).join(" "))
     }
 
     pub fn nearly_full(&self, bytes: u64) -> Option<NearlyFull> {

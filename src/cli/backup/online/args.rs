@@ -67,7 +67,7 @@ impl OnlineArgs {
         };
         if !self.include_neighbors {
             let remedy = "For one key, omit --prefix. To restore the neighbors too, add --include-neighbors";
-            check_prefix(prefix).map_err(|error| error.map_message(|message| format!("{message}. {remedy}")))?;
+            check_prefix(prefix).map_err(|error| error.with_remedy(remedy))?;
         }
         Ok(prefix)
     }

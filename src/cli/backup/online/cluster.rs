@@ -56,7 +56,7 @@ impl<'a> Cluster<'a> {
             Err(error) if is_redirected => {
                 let remedy =
                     "The credentials of --local work only at the address that --local selects: for this member's cluster, omit --into";
-                return Err(error.map_message(|message| format!("{message}. {remedy}")));
+                return Err(error.with_remedy(remedy));
             }
             Err(error) => return Err(error),
         };

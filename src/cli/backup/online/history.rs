@@ -12,9 +12,16 @@ use crate::cli::CliError;
 use crate::cli::backup::interrupt::Interrupt;
 use crate::cli::changes::moment::revision_at;
 use crate::cli::client::ClientArgs;
+use crate::cli::error::Message;
 
-pub(in crate::cli) const OTHER_SOURCES: &str =
-    "use `metcd snapshot restore FILE --prefix PREFIX --into URL`, or `metcd backup restore BACKUP --prefix PREFIX --into URL`";
+/// Returns an error that continues a text with the restores from other sources.
+pub(in crate::cli) fn advise_other_sources(cause: String) -> CliError {
+    let restores = Message::of_commands([
+        " use `metcd snapshot restore FILE --prefix PREFIX --into URL`,",
+        "or `metcd backup restore BACKUP --prefix PREFIX --into URL`",
+    ]);
+    (Message::from(cause) + restores).into()
+}
 
 pub(in crate::cli) fn run(client: &ClientArgs, args: &OnlineArgs) -> Result<(), CliError> {
     Interrupt::guard(|interrupt| {
@@ -49,8 +56,8 @@ fn revision_of_time(cluster: &Cluster<'_>, time_ms: u64) -> Result<u64, CliError
         &check_interrupt,
     ))? {
         (revision, true) => Ok(revision),
-        (oldest, false) => Err(CliError::Failed(format!(
-            "the history has no readable change at or before {}. Specify --revision, such as {oldest} for the closest state, or {OTHER_SOURCES}",
+        (oldest, false) => Err(advise_other_sources(format!(
+            "the history has no readable change at or before {}. Specify --revision, such as {oldest} for the closest state, or",
             format_time(time_ms)
         ))),
     }
@@ -59,8 +66,8 @@ fn revision_of_time(cluster: &Cluster<'_>, time_ms: u64) -> Result<u64, CliError
 /// Replaces the server's advice on watches.
 pub(in crate::cli) fn explain(error: ClientError) -> CliError {
     match error.problem().and_then(|problem| problem.compacted_revision) {
-        Some(oldest) => CliError::Failed(format!(
-            "the history starts at revision {oldest} (compacted). Nothing was written. For an older state, {OTHER_SOURCES}"
+        Some(oldest) => advise_other_sources(format!(
+            "the history starts at revision {oldest} (compacted). Nothing was written. For an older state,"
         )),
         None => error.into(),
     }

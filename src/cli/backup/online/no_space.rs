@@ -9,59 +9,51 @@ use crate::cli::CliError;
 use crate::cli::changes::space::Shortfall;
 use crate::cli::client::Session;
 use crate::cli::client::args::prefix_flag;
+use crate::cli::error::Message;
 use crate::cli::io::output::argument;
 
 pub(super) const NOTHING_WRITTEN: &str = "Nothing was written";
 
 /// A restart or an administrator can take longer than the history lasts.
-fn keep_history(session: &Session, revision: u64) -> String {
-    format!(
-        "Do not compact the history, because the restore reads it. It also expires (history.retain), so before a delay, keep a copy with \
-         `metcd{} snapshot save revision-{revision}.snap`, or export the keys with --revision {revision}",
+fn keep_history(session: &Session, revision: u64) -> Message {
+    let keep_copy = format!(
+        "It also expires (history.retain), so before a delay, keep a copy with `metcd{} snapshot save revision-{revision}.snap`, or export \
+         the keys with --revision {revision}",
         session.flags
-    )
+    );
+    Message::from("Do not compact the history, because the restore reads it").then(".", Message::of_commands([keep_copy]))
 }
 
-fn make_space(shortage: &Shortfall, args: &OnlineArgs, revision: u64) -> String {
-    format!(
-        "To make space for the restore, {}, then {}",
-        shortage.remedy,
-        args.repetition(revision)
-    )
+fn make_space(shortage: &Shortfall, so_far: &str, args: &OnlineArgs, revision: u64) -> Message {
+    let cause = Message::from(&shortage.cause).then(".", so_far);
+    cause.then(".", "To make space for the restore, ") + shortage.remedy.clone() + ", then " + args.repetition(revision)
 }
 
 pub(in crate::cli) fn for_key(session: &Session, args: &OnlineArgs, revision: u64, shortage: &Shortfall) -> CliError {
-    CliError::Failed(format!(
-        "{}. {NOTHING_WRITTEN}. {}. {}",
-        shortage.cause,
-        make_space(shortage, args, revision),
-        keep_history(session, revision)
-    ))
+    let message = make_space(shortage, NOTHING_WRITTEN, args, revision);
+    message.then(".", keep_history(session, revision)).into()
 }
 
 /// `so_far` is a sentence about the earlier writes.
 pub(super) fn for_prefix(cluster: &Cluster<'_>, old: &OldKeys, shortage: &Shortfall, so_far: &str) -> CliError {
-    let mut sentences = vec![
-        shortage.cause.clone(),
-        so_far.to_owned(),
-        make_space(shortage, cluster.args, old.revision),
-    ];
+    let mut message = make_space(shortage, so_far, cluster.args, old.revision);
     if old.is_from_history {
-        sentences.push(keep_history(&cluster.session, old.revision));
+        message = message.then(".", keep_history(&cluster.session, old.revision));
     }
     if shortage.can_compaction_help {
-        sentences.push(match old.is_from_history {
+        let alternative = match old.is_from_history {
             true => through_snapshot(cluster, old.revision),
-            false => format!(
+            false => Message::of_commands([format!(
                 "Alternatively, if no key needs its history, an administrator first runs `metcd{} compact {}`",
                 cluster.session.flags, cluster.start_revision
-            ),
-        });
+            )]),
+        };
+        message = message.then(".", alternative);
     }
-    CliError::Failed(sentences.join(". "))
+    message.into()
 }
 
-fn through_snapshot(cluster: &Cluster<'_>, revision: u64) -> String {
+fn through_snapshot(cluster: &Cluster<'_>, revision: u64) -> Message {
     let flags = &cluster.session.flags;
     let current = cluster.start_revision;
     let file = format!("history-{current}.snap");
@@ -87,11 +79,8 @@ fn through_snapshot(cluster: &Cluster<'_>, revision: u64) -> String {
         ("Only after the snapshot save, free its space", format!("compact {current}")),
         ("Restore the keys from the file", format!("{restore} {}", cluster.selection())),
     ];
-    format!(
-        "Alternatively, an administrator takes these steps, and stops at an error. {}. After the compaction, the file is the only copy, \
-         so repeat only the last step",
-        steps
-            .map(|(purpose, command)| format!("{purpose}: `metcd{flags} {command}`"))
-            .join(". ")
-    )
+    let steps = steps.map(|(purpose, command)| format!("{purpose}: `metcd{flags} {command}`."));
+    Message::from("Alternatively, an administrator takes these steps, and stops at an error")
+        .then(".", Message::of_commands(steps))
+        .then("", "After the compaction, the file is the only copy, so repeat only the last step")
 }

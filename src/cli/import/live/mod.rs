@@ -116,7 +116,9 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str, has_yes:
     }
     match result {
         Ok(end) => end.tell(session, &mirror),
-        Err(error @ (CliError::Failed(_) | CliError::Unauthenticated(_))) => Err(error.reworded(format!("{error}; {}", so_far(&mirror)))),
+        Err(error @ (CliError::Failed(_) | CliError::Advised(_) | CliError::Unauthenticated(_))) => {
+            Err(error.between("", &format!("; {}", so_far(&mirror))))
+        }
         Err(other) => {
             report.say(&so_far(&mirror));
             Err(other)

@@ -148,10 +148,9 @@ async fn write_batches(session: &Session, writes: Vec<Write<Effect>>, report: &m
             KeyResult::TooLarge(why) => failure = Some(why),
         };
         let result = writer.write(batch, count).await;
-        if let Some(why) = result.err().map(|failure| CliError::from(failure.error).to_string()).or(failure) {
-            return Err(CliError::Failed(format!(
-                "{why}: the revert is incomplete. Correct the cause, and repeat it"
-            )));
+        let rejected = result.err().map(|failure| CliError::from(failure.error));
+        if let Some(error) = rejected.or(failure.map(CliError::Failed)) {
+            return Err(error.between("", ": the revert is incomplete. Correct the cause, and repeat it"));
         }
     }
     report.revision = Some(session.revision().await?);

@@ -136,14 +136,14 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let command: LazyCell<clap::Command> = LazyCell::new(command);
     let read = |command| usage::Reader::new(command).read(&args);
     let matches = read(command_for(&args)).or_else(|_| read(command.clone()));
-    let parsed = matches.and_then(|matches| Cli::from_arg_matches(&matches));
-    let served = matches!(&parsed, Ok(cli) if matches!(cli.command, Command::Serve(_) | Command::Witness(_)));
+    let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
+    let served = matches!(&parsed, Ok((cli, _)) if matches!(cli.command, Command::Serve(_) | Command::Witness(_)));
     let result = match parsed {
-        Ok(mut cli) => {
+        Ok((mut cli, matches)) => {
             if let Command::Client(commands::ClientCommand::Put(put)) = &mut cli.command {
                 put.detect_literal(&args);
             }
-            let result = run(&cli).map_err(|error| io::paths::explain_at_sign(error, &args));
+            let result = run(&cli).map_err(|error| io::paths::explain_at_sign(error, &matches));
             if let (Command::Client(_), Err(error)) = (&cli.command, &result) {
                 error.say_in_steps();
                 return ExitCode::from(error.exit_code());

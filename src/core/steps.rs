@@ -21,6 +21,11 @@ impl Steps {
         Steps(steps.map(|(text, command)| Step { text, command }).into())
     }
 
+    /// Creates a message without a command.
+    pub(crate) fn of_text(text: String) -> Steps {
+        Steps(vec![Step { text, command: None }])
+    }
+
     /// Returns the message. `metcd` is the program with the flags that select the cluster.
     pub fn message(&self, metcd: &str) -> String {
         let mut message = String::new();

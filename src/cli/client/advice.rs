@@ -31,10 +31,7 @@ pub(crate) fn metcd() -> String {
     format!("metcd{}", FLAGS.lock())
 }
 
-/// The commands in the text of a server that work on files or start a member, and therefore take no flags of a connection.
-const LOCAL_COMMANDS: [&str; 7] = ["serve", "witness", "etcd", "recover", "snapshot", "config", "cert"];
-
-/// Returns a text whose commands are no data: a conflict of 0.9.0, the reason of `not_ready`, or a shortage of a newer release.
+/// Returns a text whose commands are no data: a membership conflict of 0.9.0, or a shortage or warning of a newer release.
 /// A copied command must not reach another cluster, so a note names the flags.
 pub(crate) fn of_server(text: &str) -> String {
     with_note(text, &FLAGS.lock())
@@ -42,8 +39,7 @@ pub(crate) fn of_server(text: &str) -> String {
 
 /// Like [`of_server`], for the cluster that these flags select.
 pub(crate) fn with_note(text: &str, flags: &str) -> String {
-    let connects = |command: &str| !LOCAL_COMMANDS.iter().any(|name| command.starts_with(name));
-    if flags.is_empty() || !text.split("`metcd ").skip(1).any(connects) {
+    if flags.is_empty() {
         return text.to_owned();
     }
     format!("{text}. To reach the same cluster, add{flags} to each client command")
@@ -64,7 +60,7 @@ pub(crate) fn with_commands(message: impl FnOnce(Commands<'_>) -> Message) -> Me
 
 /// Returns the message of a shortage, for which the server has sent `text`.
 pub(crate) fn of_shortage(text: &str, reported: Option<&Reported>, commands: Commands<'_>) -> Message {
-    let Some(reported) = reported else { return of_server(text).into() };
+    let Some(reported) = reported else { return text.into() };
     match details::<Shortage>(reported.details.as_ref()) {
         Some(shortage) => Message::from(&reported.cause) + ": " + Message::of_commands(shortage.advice(commands)),
         None => of_server(text).into(),
@@ -107,8 +103,7 @@ fn detail(problem: &Problem, commands: Commands<'_>) -> String {
         ),
         // The metrics port returns the same code.
         ("unknown_route", _) => format!("{detail}. If the endpoint is a client URL, check whether the server is too old for this command"),
-        // Other messages can quote keys.
-        (code, _) if code == "not_ready" || (problem.status == 409 && code != "lock_held") => of_server(detail),
+        ("member_exists" | "member_id_used" | "change_in_progress" | "unsafe_change", _) => of_server(detail),
         _ => detail.clone(),
     }
 }
@@ -181,12 +176,11 @@ mod tests {
     }
 
     #[test]
-    fn a_client_command_without_steps_gets_a_note_with_the_flags() {
-        let text = "run `metcd serve` or `metcd member remove 4`";
+    fn a_text_without_steps_gets_a_note_with_the_flags() {
+        let text = "any wording";
         let expected = format!("{text}. To reach the same cluster, add --local to each client command");
         assert_eq!(with_note(text, " --local"), expected);
         assert_eq!(with_note(text, ""), text);
-        assert_eq!(with_note("run `metcd serve`", " --local"), "run `metcd serve`");
     }
 
     #[test]

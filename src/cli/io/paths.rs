@@ -1,9 +1,9 @@
 //! Conventions of other tools for file arguments: `~` and `@FILE`.
 
 use std::any::TypeId;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use clap::ArgMatches;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use metcd_setup::config::find_home;
 
@@ -18,19 +18,14 @@ pub(crate) fn expand_homes(command: clap::Command) -> clap::Command {
     command.mut_args(expand).mut_subcommands(expand_homes)
 }
 
-/// Adds a hint to the error about a missing file `@NAME`. In curl, Consul and Vault, `@NAME` reads the file `NAME`.
-pub(crate) fn explain_at_sign(error: CliError, args: &[OsString]) -> CliError {
-    let values = args.iter().filter_map(|arg| arg.to_str()).map(|arg| match arg.split_once('=') {
-        Some((flag, value)) if flag.starts_with("--") => value,
-        Some(_) | None => arg,
-    });
-    let mut mistaken = values.filter(|typed| {
-        let exists = |name: &str| name == "-" || find_home(Path::new(name)).is_ok_and(|path| path.exists());
-        typed.strip_prefix('@').is_some_and(exists) && !Path::new(typed).exists()
-    });
-    let message = error.to_string();
-    match mistaken.find(|typed| message.contains(typed) && message.contains("(os error 2)")) {
-        Some(typed) => error.with_remedy(&format!("Omit the @: write {}", typed.get(1..).unwrap_or_default())),
+/// Adds a hint to an error if a path argument is `@NAME`, and only `NAME` exists. In curl, Consul and Vault, `@NAME` reads that file.
+pub(crate) fn explain_at_sign(error: CliError, matches: &ArgMatches) -> CliError {
+    let commands = std::iter::successors(Some(matches), |command| Some(command.subcommand()?.1));
+    let arguments = commands.flat_map(|command| command.ids().map(|id| command.try_get_many::<PathBuf>(id.as_str())));
+    let missing = arguments.flatten().flatten().flatten().filter(|path| !path.exists());
+    let mut names = missing.filter_map(|path| path.to_str()?.strip_prefix('@'));
+    match names.find(|name| *name == "-" || find_home(Path::new(name)).is_ok_and(|path| path.exists())) {
+        Some(name) => error.with_remedy(&format!("Omit the @: write {name}")),
         None => error,
     }
 }

@@ -1,7 +1,6 @@
 //! `metcd txn`.
 
-use std::ffi::OsString;
-use std::path::Path;
+use std::path::PathBuf;
 
 use clap::Args;
 use metcd_client::Range;
@@ -30,17 +29,17 @@ Exit code 3: the comparison failed, and the else branch was executed."#)]
 pub(crate) struct TxnArgs {
     /// The transaction as a file or inline JSON [default: standard input].
     #[arg(default_value = "-", hide_default_value = true, value_name = "FILE|JSON")]
-    source: OsString,
+    source: PathBuf,
 }
 
 pub(crate) async fn run(session: &Session, args: &TxnArgs) -> Result<(), CliError> {
     let source = bytes(&args.source);
     // Treat even invalid JSON as inline, because a "file not found" error would print its values.
-    let is_json = source.contains(&b'{') && !Path::new(&args.source).exists();
+    let is_json = source.contains(&b'{') && !args.source.exists();
     let text = if is_json {
         source.to_vec()
     } else {
-        read_input(Path::new(&args.source), "limits.max_request_bytes", MAX_REQUEST_BYTES)?
+        read_input(&args.source, "limits.max_request_bytes", MAX_REQUEST_BYTES)?
     };
     commit(session, &text).await
 }

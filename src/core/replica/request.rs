@@ -88,7 +88,7 @@ pub enum LeaderError {
     Conflict {
         code: ConflictCode,
         detail: String,
-        /// The parts of `detail`, if it advises a command. A leader of 0.9.0 sends none.
+        /// The parts of `detail`. A leader of 0.9.0 sends none.
         #[serde(skip_serializing_if = "Option::is_none")]
         steps: Option<Box<Steps>>,
     },
@@ -122,10 +122,10 @@ pub(super) fn map_retry_result(request: &LeaderRequest, result: Result<LeaderRep
 }
 
 pub(super) fn conflict(code: ConflictCode, detail: String) -> LeaderError {
-    LeaderError::Conflict { code, detail, steps: None }
+    conflict_with(code, Steps::of_text(detail))
 }
 
-/// Returns a conflict whose message advises a command.
+/// Returns a conflict whose message can advise a command.
 pub(super) fn conflict_with(code: ConflictCode, steps: Steps) -> LeaderError {
     let (detail, steps) = (steps.message("metcd"), Some(Box::new(steps)));
     LeaderError::Conflict { code, detail, steps }

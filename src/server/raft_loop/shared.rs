@@ -319,7 +319,7 @@ impl NodeShared {
         if !self.is_led() {
             return Unavailable::NoLeader;
         }
-        Unavailable::NotReady("this member receives or applies no changes: use another member, and see `metcd status`".into())
+        Unavailable::NotReady("this member receives or applies no changes: check its status, and use another member".into())
     }
 
     pub(crate) fn published(&self) -> Arc<Published> {

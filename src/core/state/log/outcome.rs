@@ -196,7 +196,7 @@ pub enum CommandError {
         code: ConflictCode,
         /// The error message.
         detail: String,
-        /// The parts of the message, if it advises a command.
+        /// The parts of the message. A leader of 0.9.0 sends none.
         steps: Option<Box<Steps>>,
     },
     /// Authentication, authorization or a change of users, roles or tokens failed.

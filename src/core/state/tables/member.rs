@@ -18,6 +18,7 @@ use crate::state::error::StateError;
 use crate::state::log::command::{MemberRecord, MemberRole, MemberUpdate, MembershipChange};
 use crate::state::log::level::decode_whole;
 use crate::state::log::outcome::{CommandError, ConflictCode};
+use crate::steps::Steps;
 
 const PRESENT: u8 = 1;
 const REMOVED: u8 = 2;
@@ -33,7 +34,8 @@ pub(in crate::state) struct Members {
 /// Rejects a membership change.
 pub(in crate::state) fn conflict(code: ConflictCode, detail: impl Into<String>) -> Result<(), CommandError> {
     let detail = detail.into();
-    Err(CommandError::Conflict { code, detail, steps: None })
+    let steps = Some(Box::new(Steps::of_text(detail.clone())));
+    Err(CommandError::Conflict { code, detail, steps })
 }
 
 impl Members {

@@ -235,6 +235,7 @@ fn write(target: &str, name: &str, data: &[u8]) {
 fn write_seed_corpora() {
     peer_messages();
     wal_records();
+    history_files();
     snapshot_stream();
     etcd_file();
     commands();
@@ -325,6 +326,18 @@ fn wal_records() {
     unit.extend_from_slice(&3u32.to_le_bytes());
     unit.extend_from_slice(b"rec");
     write("wal_records", "unit", &unit);
+}
+
+/// The first byte selects the corruption, and the second one its position.
+fn history_files() {
+    for (name, data) in [
+        ("row", [0, 9, 1]),
+        ("truncated", [1, 9, 0]),
+        ("leaf", [2, 3, 1]),
+        ("new-leaf", [3, 0, 68]),
+    ] {
+        write("history_files", name, &data);
+    }
 }
 
 fn founded() -> State {

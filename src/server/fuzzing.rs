@@ -16,6 +16,7 @@ pub type Target = (&'static str, fn(&[u8]));
 pub const TARGETS: &[Target] = &[
     ("peer_messages", peer_messages),
     ("wal_records", metcd_storage::wal::fuzzing::wal_records),
+    ("history_files", metcd_storage::store::history_files),
     ("snapshot_stream", snapshot_stream),
     ("commands", metcd_core::state::fuzzing::commands),
     ("urls", crate::api::http::fuzzing::urls),

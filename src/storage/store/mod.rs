@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use files::{adopt, discard_at_next_open, has_failed_read, remove_other_engines, stored_backend};
 pub use history::MAX_HISTORY_FILES;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
-pub(crate) use history::fuzz_leaf;
+pub use history::fuzzing::history_files;
 pub use member::{MemberStore, SpaceNeed, is_disk_full};
 pub use migration::migrate;
 pub use open::{check, open, open_unchecked};

@@ -4,9 +4,8 @@
 
 use super::record::{self, Meta, Unit};
 
-/// Decodes the input as an entry record, a meta record and a unit, both unchanged and with a valid checksum, and as a leaf of the history.
+/// Decodes the input as an entry record, a meta record and a unit, both unchanged and with a valid checksum.
 pub fn wal_records(data: &[u8]) {
-    crate::store::fuzz_leaf(data);
     let Some((index, payload)) = data.split_first_chunk::<8>() else {
         return;
     };

@@ -171,7 +171,7 @@ impl Leaves {
     }
 }
 
-fn encode(rows: &[Row]) -> Arc<[u8]> {
+pub(super) fn encode(rows: &[Row]) -> Arc<[u8]> {
     let mut leaf = Vec::with_capacity(4 * rows.len() + 16);
     let mut previous = &Row::default();
     for row in rows {
@@ -247,13 +247,4 @@ pub(super) fn decode(mut leaf: &[u8]) -> impl Iterator<Item = Row> {
         row.bytes = row.bytes.wrapping_add(zigzag >> 1 ^ (zigzag & 1).wrapping_neg());
         Some(row)
     })
-}
-
-/// Decodes arbitrary bytes, and checks that plausible rows survive another encoding.
-#[cfg(any(feature = "fuzzing", debug_assertions))]
-pub(crate) fn fuzz_leaf(leaf: &[u8]) {
-    let rows = Vec::from_iter(decode(leaf));
-    if rows.is_sorted_by(|a, b| a.key < b.key) && rows.iter().all(|row| row.key < 1 << 96 && (row.start | row.bytes) < 1 << 48) {
-        assert_eq!(Vec::from_iter(decode(&encode(&rows))), rows);
-    }
 }

@@ -12,6 +12,7 @@
 //! - Each read verifies the checksum (rule 8). No lock is held while a read waits for the disk.
 
 mod cleaner;
+pub(super) mod fuzzing;
 mod leaves;
 mod segments;
 
@@ -24,8 +25,6 @@ use metcd_core::kv_store::{
 };
 use parking_lot::{Mutex, RwLock};
 
-#[cfg(any(feature = "fuzzing", debug_assertions))]
-pub(crate) use self::leaves::fuzz_leaf;
 use self::leaves::{Change, Key, Leaves, Row};
 pub use self::segments::MAX_HISTORY_FILES;
 pub(super) use self::segments::Segments;

@@ -310,7 +310,18 @@ fn arbitrary_leaf_is_decoded_without_a_panic() {
     let mut random = Random(1);
     for _ in 0..20_000 {
         let byte = |_| [random.below(16), random.below(256), 0xff][random.index(3)] as u8;
-        fuzz_leaf(&Vec::from_iter((0..24).map(byte)));
+        fuzzing::leaf(&Vec::from_iter((0..24).map(byte)));
+    }
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn corrupted_segment_or_leaf_gives_no_wrong_value() {
+    let mut random = Random(1);
+    for _ in 0..200 {
+        let input = Vec::from_iter((0..3 + random.below(12)).map(|_| random.below(256) as u8));
+        println!("{input:?}");
+        fuzzing::history_files(&input);
     }
 }
 

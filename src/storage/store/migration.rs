@@ -35,11 +35,16 @@ pub fn migrate(backend: StoreBackend, dir: &Path, check: Check<'_>) -> Result<()
     };
     match copied {
         Ok(()) => files::adopt(&next, dir)?,
-        Err(error) if is_stopped => return remove_tree(&next).and(Err(error)),
+        Err(error) if is_stopped => {
+            // A supervisor sends SIGTERM at its timeout, so the next start must know of this attempt too.
+            remove_tree(&next)?;
+            std::fs::create_dir(&next).map_err(|error| io_error("creating", &next, error))?;
+            return Err(error);
+        }
         Err(error) => tracing::warn!(
             %error,
             "the store keeps its old format, which is slower: correct the cause, and restart the member. A copy of the store must fit \
-             on the disk"
+             on the disk, and into the start timeout of a supervisor"
         ),
     }
     remove_tree(&next)

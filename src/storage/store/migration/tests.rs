@@ -62,9 +62,13 @@ fn store_is_copied_once() {
 fn stop_ends_the_start_and_keeps_the_old_store() {
     with_each_old_store(|backend, dir, content| {
         migrate(backend, dir, &mut after_steps(40, || Err(io::ErrorKind::Interrupted.into()))).unwrap_err();
-        assert!(read(backend, dir) == (content.clone(), true) && !has_copy(backend, dir));
-        migrate(backend, dir, &mut || Ok(())).unwrap();
-        assert!(read(backend, dir) == (content, false));
+        let copy = dir.join(format!("{}-migration", backend.name()));
+        assert_eq!(std::fs::read_dir(copy).unwrap().count(), 0);
+        // A supervisor would stop a second copy too.
+        for is_old in [true, false] {
+            migrate(backend, dir, &mut || Ok(())).unwrap();
+            assert!(read(backend, dir) == (content.clone(), is_old) && !has_copy(backend, dir));
+        }
     });
 }
 

@@ -147,6 +147,17 @@ fn is_restored_snapshot(directory: &Directory, data_dir: &Path) -> Result<bool, 
     Ok(directory.last.term <= FIRST_TERM && import()?.summary.revision > 1)
 }
 
+/// Whether no client has written a key, as after the first start of etcd on a new volume. Larger files are not read, because the member
+/// does not respond to its peers yet. A member with unusable files can still receive the data of a peer.
+pub(crate) fn is_unwritten(directory: &Directory, data_dir: &Path) -> bool {
+    const MAX_ENTRIES: u64 = 1000;
+    const MAX_DATABASE_BYTES: u64 = 1 << 20;
+    let database = etcd::member(data_dir).join("snap/db").metadata();
+    directory.last.index <= MAX_ENTRIES
+        && database.is_ok_and(|file| file.len() <= MAX_DATABASE_BYTES)
+        && Import::replay(directory, directory.last.index, data_dir).is_ok_and(|import| import.summary.revision <= 1)
+}
+
 /// Distinguishes directories with equal logs that were restored from different snapshots. Returns 0 if the log identifies the content.
 ///
 /// # Errors

@@ -24,7 +24,7 @@ use std::io;
 use std::path::PathBuf;
 
 pub use conversion::{competing_data, conversion_obstacle, has_log_of_etcd, other_registered_url, peer_url_of};
-pub(crate) use conversion::{convert, digest_of_restored, find_data_of_etcd};
+pub(crate) use conversion::{convert, digest_of_restored, find_data_of_etcd, is_unwritten};
 pub(crate) use forced::keep_only_member;
 pub use from_etcd::restore_from_etcd;
 pub(crate) use new_cluster::create;

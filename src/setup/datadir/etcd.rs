@@ -132,7 +132,8 @@ pub(super) fn is_reverted(data_dir: &Path) -> bool {
 
 /// Rejects a marker without its data, for example a copy of `member` from a release before 0.9.0. The member must not start empty.
 ///
-/// Also rejects the results of `cp SNAPSHOT member/snap/db` and `cp -a SAVED member/snap/db`, which succeed without restoring anything.
+/// Also rejects the results of `cp SNAPSHOT member/snap/db` and `cp -a SAVED member/snap/db`, which succeed without restoring anything,
+/// and of a copy of etcd's files over `member`, which fails only for the database.
 pub fn check_marker(data_dir: &Path) -> Result<(), DataDirError> {
     let member = member(data_dir);
     let database = member.join(DATABASE);
@@ -145,6 +146,15 @@ pub fn check_marker(data_dir: &Path) -> Result<(), DataDirError> {
         }
     }
     let lacks = |name| data_dir.join(name).try_exists().is_ok_and(|exists| !exists);
+    let is_settled = [CONVERTING_NAME, OUTDATED_NAME, REVERTING_NAME, REVERTED_NAME]
+        .into_iter()
+        .all(lacks);
+    if is_settled && database.is_dir() && DataDir::is_bound(data_dir) {
+        let mut files = other_files_of_etcd(&member).into_iter().flatten();
+        if files.any(|file| file.extension().is_some_and(|extension| extension == "wal" || extension == "snap")) {
+            return Err(DataDirError::LogBeside(member.display().to_string()));
+        }
+    }
     match marker::exists(&member) && lacks(IDENTITY_NAME) && lacks(BOOT_NAME) {
         true => Err(DataDirError::MarkerWithoutData(member.display().to_string())),
         false => Ok(()),
@@ -398,6 +408,11 @@ impl DataDir {
     /// # Errors
     /// The files cannot be deleted.
     pub fn clear_revert(&self) -> Result<(), DataDirError> {
+        // Until the files that the revert has written are collected, `check_marker` must not take them for a copy.
+        let has_leftovers = [REVERTED_NAME, REVERTING_NAME].iter().any(|name| self.path.join(name).exists());
+        if has_leftovers && has_other_files_of_etcd(&member(&self.path)) {
+            self.at(OUTDATED_NAME, disk::create_dir_durably)?;
+        }
         self.at(REVERTED_NAME, |_| remove_durably(&self.path, REVERTED_NAME))?;
         self.at(REVERTING_NAME, remove_tree)
     }

@@ -113,6 +113,12 @@ pub enum DataDirError {
          away. To restore the file, move it and `member` away, and run `etcdutl snapshot restore`"
     )]
     DatabaseInside(String),
+    /// A copy of etcd's files over `member` has not replaced `snap/db`.
+    #[error(
+        "{0} has a log of etcd, but its database has not replaced the data of metcd in snap/db. To keep that data, move wal/*.wal and \
+         snap/*.snap away. To restore the files of etcd, move {0} away, and copy them again"
+    )]
+    LogBeside(String),
     /// A copy of the directory `snap/db` has gone into that directory.
     #[error(
         "{0} is a copy of a data directory, and has not replaced the directory around it. Move it out, and keep only the one that you \

@@ -49,6 +49,12 @@ fn read_content(directory: Arc<Directory>, scratch: PathBuf) -> oneshot::Receive
 }
 
 impl EtcdData {
+    /// Whether the conversion would create an empty cluster.
+    pub(super) async fn is_unwritten(&self, data_dir: &DataDir) -> Result<bool, ServerError> {
+        let (files, path) = (self.directory.clone(), data_dir.path().to_owned());
+        blocking(move || Ok(recovery::is_unwritten(&files, &path))).await
+    }
+
     /// Checks that this member can take over the files, and leaves etcd as their owner.
     pub(super) async fn new(config: &Config, data_dir: &mut DataDir, directory: Directory) -> Result<EtcdData, ServerError> {
         data_dir.unseal()?;

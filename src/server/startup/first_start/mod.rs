@@ -111,7 +111,11 @@ pub(crate) async fn find_identity(
     let own = own(config, data_dir, &directory, etcd.as_ref());
     let probing_as = own.fingerprint().unwrap_or(0);
     let transport = join::probing_transport(config, data_dir, probing_as, port.security.clone())?;
-    let lookup = Lookup::start(config, own.fingerprint().is_some() && !own.is_restored())?;
+    let creates_empty = match &etcd {
+        Some(etcd) => config.backup.url.is_some() && etcd.is_unwritten(data_dir).await?,
+        None => own.fingerprint().is_some() && !own.is_restored(),
+    };
+    let lookup = Lookup::start(config, creates_empty)?;
     let listener = Arc::new(Listener {
         contacts: Contacts::default(),
         report: Mutex::new(Report {

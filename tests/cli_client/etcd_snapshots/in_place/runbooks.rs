@@ -107,11 +107,48 @@ fn a_restored_member_and_the_saved_one_can_be_swapped() {
     assert_eq!(a.shell("rm -r member; mv ../saved member").start(Metcd).keys(), "new old");
 
     // A restore that only overwrites the files of etcd fails, or after a revert leaves a copy of the newer data.
-    assert_eq!(a.shell("! cp -a ../restored/. member").start(Metcd).keys(), "new old");
+    a.shell("! cp -a ../restored/. member").start(Metcd).exits("has a log of etcd");
+    // With --wal-dir, `member` gets only the snapshot file.
+    a.shell("rm member/wal/*.wal").start(Metcd).exits("has a log of etcd");
+    assert_eq!(a.shell("rm member/snap/*.snap").start(Metcd).keys(), "new old");
+    // An interrupted revert leaves the same files, also after a start that fails.
+    a.shell("! cp -a ../restored/. member; mkdir member/snap/db/member.reverting");
+    let taken = std::net::TcpListener::bind(a.peer_url.trim_start_matches("http://")).unwrap();
+    a.start(Metcd).exits("in use");
+    drop(taken);
+    assert_eq!(a.start(Metcd).keys(), "new old");
     a.revert(&[])
         .shell("rm -r member/wal member/snap/*.snap; cp -a ../restored/. member");
     assert_eq!(a.start(Metcd).keys(), "old");
     assert!(a.own("before-recovery-1/identity.toml").exists());
+}
+
+#[test]
+fn an_etcd_without_writes_does_not_hide_the_loss_of_a_volume() {
+    if !has_etcd("the backup after a lost volume") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let (mut a, backup) = (Member::new(root.path(), "a"), root.path().join("backup"));
+    let start = |a: &mut Member| {
+        let mut command = program(metcd_path());
+        a.process
+            .start(command.arg("etcd").args(&a.flags).env("METCD__BACKUP__URL", &backup));
+    };
+    std::fs::create_dir(&backup).unwrap();
+    start(&mut a);
+    a.put("old");
+    crate::support::until("the backup exists", || {
+        run(metcd().args(["backup", "list"]).arg(&backup), b"")
+            .text()
+            .contains("to revision")
+    });
+    assert_eq!(a.shell("rm -r member").start(Etcd).keys(), "");
+    start(&mut a);
+    a.reports("backup.url has the backup of a cluster");
+    a.start(Etcd).put("new");
+    start(&mut a);
+    assert_eq!(a.keys(), "new");
 }
 
 #[test]

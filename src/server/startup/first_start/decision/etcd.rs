@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use metcd_setup::datadir::origin::{EtcdPast, Founding};
 use metcd_storage::snapshot::etcd::Comparison;
 
-use super::{Cluster, Decision, LISTEN_FOR, Own, Survey, WAIT_FOR_ALL, WAIT_FOR_START, Wait, objection, wait};
+use super::{Cluster, Decision, LISTEN_FOR, Own, Survey, WAIT_FOR_ALL, WAIT_FOR_START, Wait, lost_data, objection, wait};
 use crate::startup::addresses::is_same_url;
 use crate::startup::level;
-use crate::startup::probe::{EtcdLog, Response};
+use crate::startup::probe::{EarlierBackup, EtcdLog, Response};
 
 const REJOIN: &str = "To use that cluster, move this data directory away, run `etcdctl member remove` if this member is listed, and add it \
                       again";
@@ -275,6 +275,12 @@ fn elect(own: &Own<'_>, log: &EtcdLog, survey: &Survey) -> Decision {
     let has_all = log.voters.iter().all(|id| logs.contains_key(id));
     if survey.elapsed < if has_all { LISTEN_FOR } else { WAIT_FOR_ALL } {
         return wait(None);
+    }
+    // Only a member whose etcd has no writes searches the destination.
+    match survey.earlier_backup {
+        EarlierBackup::Found => return wait(lost_data()),
+        EarlierBackup::Pending => return wait(None),
+        EarlierBackup::Absent | EarlierBackup::Unreachable => {}
     }
     Decision::Convert(Founding {
         fingerprint: log.cluster_id,

@@ -79,8 +79,10 @@ detectOpenShift: true
 
 # Restricts the peer port to the members.
 networkPolicy: true
-# The policy also restricts the ports for clients and metrics to the pods of this namespace. With null, it does so if auth.enabled is false.
-ownNamespaceOnly: null
+# The policy also restricts the ports for clients and metrics to the pods of this namespace.
+ownNamespaceOnly: false
+# If auth.enabled is false, the policy does so in any case, unless this is true.
+openToAllNamespaces: false
 
 # One certificate for clients and peers. An upgrade cannot enable or disable TLS.
 tls:

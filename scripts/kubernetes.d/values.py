@@ -275,7 +275,9 @@ def open_cluster_admits_only_its_namespace(release: Release) -> None:
         ("auth.enabled=true", False),
         ("auth.enabled=true,ownNamespaceOnly=true", True),
         ("auth.enabled=false", True),
-        ("auth.enabled=false,ownNamespaceOnly=false", False),
+        # `helm upgrade --reuse-values` keeps this default of 0.9.0.
+        ("auth.enabled=false,ownNamespaceOnly=false", True),
+        ("auth.enabled=false,openToAllNamespaces=true", False),
     ]:
         policy = next(item for item in release.render(values).values() if item["kind"] == "NetworkPolicy")
         clients = policy["spec"]["ingress"][0]

@@ -37,7 +37,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 3379}, {port: 3381}]
-      {{- if or .Values.ownNamespaceOnly (not (or .Values.auth.enabled (kindIs "bool" .Values.ownNamespaceOnly))) }}
+      {{- if or .Values.ownNamespaceOnly (not (or .Values.auth.enabled .Values.openToAllNamespaces)) }}
       from:
         - podSelector: {}
       {{- end }}

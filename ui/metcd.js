@@ -53,7 +53,7 @@ export async function* follow(prefix, { token, endpoints = [new URL('..', import
       }
     } catch (error) {
       if (signal?.aborted) return;
-      if (error.code === 'compacted' || error.code === 'future_revision') revision = 0;
+      if (['compacted', 'future_revision', 'quota_exceeded'].includes(error.code)) revision = 0;
       else if (error.status === 401 && typeof token === 'function' && !isRenewed) isRenewed = true;
       else if (isFinal(error)) throw error;
       else {

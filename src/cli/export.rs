@@ -165,7 +165,14 @@ async fn remaining_ttls(
 ) -> Result<Vec<Option<f64>>, ClientError> {
     let ids: BTreeSet<u64> = kvs.iter().filter_map(lease_of_data).filter(|id| !shared.contains(id)).collect();
     let expiries = try_join_all(ids.iter().map(|id| expiry(&session.client, *id))).await?;
-    let leases: BTreeMap<u64, Expiry> = ids.into_iter().zip(expiries).collect();
+    let mut leases: BTreeMap<u64, Expiry> = ids.into_iter().zip(expiries).collect();
+    // A lease also seems to have ended if the user cannot read one of its keys.
+    let mut seen = HashSet::new();
+    for id in kvs.iter().filter_map(lease_of_data).filter(|id| !seen.insert(*id)) {
+        if let Some(expiry @ Expiry::Ended) = leases.get_mut(&id) {
+            *expiry = Expiry::Shared;
+        }
+    }
     shared.extend(
         leases
             .iter()
@@ -211,7 +218,7 @@ fn lease_of_data(kv: &KeyValue) -> Option<u64> {
 async fn expiry(client: &Client, id: u64) -> Result<Expiry, ClientError> {
     let lease = match client.lease(&id.to_string()).await {
         Err(ClientError::Refused(problem)) if problem.status == 404 => return Ok(Expiry::Ended),
-        // The lease has keys that the user cannot read, or too many keys for a response.
+        // The lease has too many keys for a response, or the request is not permitted.
         Err(ClientError::Refused(problem)) if matches!(problem.status, 400 | 403 | 413 | 422 | 507) => return Ok(Expiry::Shared),
         lease => lease?,
     };

@@ -46,6 +46,21 @@ fn each_write_with_an_empty_prefix_needs_yes_without_a_terminal() {
 }
 
 #[test]
+fn a_program_gets_all_keys_only_with_yes() {
+    let (server, dir) = (Server::start(), tempfile::tempdir().unwrap());
+    server.ok(&["put", "secret", "value"]);
+    let files = dir.path().join("files").display().to_string();
+    for (command, program) in [
+        (&["run"][..], ["printenv", "secret"]),
+        (&["mirror", "--once", "--directory", &files], ["cat", &format!("{files}/secret")]),
+    ] {
+        let line = |flags: &[&'static str]| [command, &["--prefix", ""], flags, &["--"], &program].concat();
+        assert!(server.fails(2, &line(&[])).contains("'' with --yes") && !dir.path().join("files").exists());
+        assert_eq!(server.ok(&line(&["--yes"])).trim(), "value");
+    }
+}
+
+#[test]
 fn a_dry_run_and_a_prefix_that_has_all_keys_need_no_yes() {
     let server = Server::start();
     server.ok(&["put", "app/a", "1"]);

@@ -100,6 +100,20 @@ async def test_events_before_an_error_message_are_delivered_once(adb: metcd.Asyn
         assert [(await events.next(PATIENCE)).revision for _ in revisions] == revisions
 
 
+async def test_revision_above_the_memory_fails_a_watch(adb: metcd.AsyncClient, proxy: Proxy, p: str) -> None:
+    revision = await adb.put(p, "")
+    lines = [{"type": "open", "revision": revision}, {"type": "error", "code": "quota_exceeded"}]
+    headers = {"Metcd-Revision": str(revision), "Metcd-Cluster": "1"}
+
+    async def respond(_request: web.BaseRequest) -> web.Response:
+        return web.Response(text="".join(json.dumps(line) + "\n" for line in lines), headers=headers)
+
+    proxy.faults = [respond]
+    async with proxy.client() as db, db.watch(p) as events:
+        with pytest.raises(metcd.Error, match="quota_exceeded"):
+            await events.next(PATIENCE)
+
+
 async def test_truncated_event_is_delivered_once(adb: metcd.AsyncClient, proxy: Proxy, p: str) -> None:
     proxy.faults = [partial(proxy.forward, cut_at=b"first"), problem(503, "no_leader"), partial(proxy.forward, cut_at=b"third")]
     async with proxy.client() as db, db.watch(p) as events:

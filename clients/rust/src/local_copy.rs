@@ -101,7 +101,14 @@ impl LocalCopy {
         self.state.borrow().revision
     }
 
-    /// Waits for a change since the previous call, or since the copy was created. Cancel safe.
+    /// Returns the ID of the cluster that has this revision.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster(&self) -> Option<u64> {
+        self.state.borrow().cluster
+    }
+
+    /// Waits for a change of the keys or of the cluster since the previous call, or since the copy was created. Cancel safe.
     ///
     /// # Errors
     /// Fails if the cluster rejects the updates, for example after a loss of the permission. The copy then keeps its last state, and
@@ -164,9 +171,9 @@ async fn keep_current(client: Client, range: Range, state: watch::Sender<State>,
     }
 }
 
-/// The revision of a restored cluster can be lower.
+/// The revision of a restored cluster can be lower. A list skips a revision that is too large for a watch.
 fn needs_list(error: &ClientError) -> bool {
-    matches!(error.code(), Some("compacted" | "future_revision"))
+    matches!(error.code(), Some("compacted" | "future_revision" | "quota_exceeded"))
 }
 
 fn replace(state: &watch::Sender<State>, new: State, interruption: &watch::Sender<Option<ClientError>>) {
@@ -174,7 +181,7 @@ fn replace(state: &watch::Sender<State>, new: State, interruption: &watch::Sende
         // Under the lock, so that another thread sees the new keys and `is_current` together.
         interruption.send_replace(None);
         let old = std::mem::replace(state, new);
-        old.kvs != state.kvs || old.error.is_some()
+        old.kvs != state.kvs || old.cluster != state.cluster || old.error.is_some()
     });
 }
 

@@ -250,7 +250,7 @@ impl Watch {
     ///
     /// # Errors
     /// Fails with `compacted` if the missed events are no longer stored, or if the endpoint now belongs to another cluster. Fails
-    /// with the last error if an interruption exceeds [`WatchOptions::outage`].
+    /// with `quota_exceeded` if one revision exceeds the free memory of the member, and with the last error if an interruption exceeds [`WatchOptions::outage`].
     pub async fn next(&mut self) -> Result<Message, ClientError> {
         loop {
             let problem = match self.receive().await {
@@ -275,13 +275,13 @@ impl Watch {
         }
     }
 
-    /// Waits for an event, or for a compaction that may hide one.
+    /// Waits for an event, or for an error that may hide one.
     pub(super) async fn wait_for_change(&mut self) -> Result<(), ClientError> {
         loop {
             match self.next().await {
                 Ok(Message::Change { .. }) => return Ok(()),
                 Ok(_) => {}
-                Err(error) if error.code() == Some("compacted") => return Ok(()),
+                Err(error) if matches!(error.code(), Some("compacted" | "quota_exceeded")) => return Ok(()),
                 Err(error) => return Err(error),
             }
         }
@@ -332,7 +332,9 @@ impl Watch {
     /// Decides whether to retry after an error. Reports a long interruption once.
     fn retry_after(&mut self, problem: ClientError) -> Result<Option<Message>, ClientError> {
         let since = *self.broken_since.get_or_insert_with(Instant::now);
-        if !self.client.can_recover(&problem) || since.elapsed() >= self.options.outage {
+        // Each resumed watch would open, and fail at the same revision.
+        let is_too_large = problem.code() == Some("quota_exceeded");
+        if is_too_large || !self.client.can_recover(&problem) || since.elapsed() >= self.options.outage {
             return Err(problem);
         }
         if self.reported || since.elapsed() < REPORT_AFTER {
@@ -365,7 +367,11 @@ impl Watch {
 
 /// Converts an `error` message in the stream to the equivalent HTTP error.
 fn rejection(code: String, detail: String, compacted_revision: Option<u64>) -> ClientError {
-    let status = if code == "compacted" { 410 } else { 503 };
+    let status = match code.as_str() {
+        "compacted" => 410,
+        "quota_exceeded" => 507,
+        _ => 503,
+    };
     ClientError::Refused(Box::new(Problem {
         compacted_revision,
         ..Problem::new(status, &code, detail)

@@ -1,7 +1,7 @@
 //! The consent to a write that affects all keys.
 //!
-//! An unset variable in a script gives an empty prefix, which selects every key. Each command that writes with a prefix therefore calls
-//! [`require_yes`] or [`confirm_prefix`] before its first change.
+//! An unset variable in a script gives an empty prefix, which selects every key. Each command that writes with a prefix, or passes its keys
+//! on, therefore calls [`require_yes`] or [`confirm_prefix`] before its first change.
 
 use std::io::{self, IsTerminal as _};
 

@@ -14,11 +14,13 @@ use clap::Args;
 use metcd_client::{Client, ClientError, LocalCopy, Range};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::notice::Notice;
 use super::retry::{Retry, succeeds, unless_stopped};
 use super::volume::{Volume, is_full};
 use crate::cli::CliError;
+use crate::cli::changes::consent::confirm_prefix;
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, check_prefix, warn_of_wildcard};
 use crate::cli::io::output::warn;
@@ -30,6 +32,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const REPORT_AFTER: Duration = Duration::from_secs(2);
 /// The time in which a token file can get a new token.
 const TOKEN_GRACE: Duration = Duration::from_secs(10);
+const OTHER_SOURCE: &str = "the files stay, because the prefix has no keys, and they come from another cluster or prefix: correct \
+     --prefix, or restore the keys. To mirror an empty prefix, delete the directory, and start the mirror again";
 
 /// The directory of the newest files, and their revision.
 type Version = Option<(Rc<Path>, u64)>;
@@ -47,7 +51,7 @@ type Version = Option<(Rc<Path>, u64)>;
      files of METCD_REVISION until the run ends. A failed run is repeated after a pause that grows from 0.5 s to 30 s, or after the next \
      change. If the mirror exits, the command gets SIGTERM, then SIGKILL after 5 s.\n\n\
      During an outage, the files stay and the mirror waits, also at its start and with --once. It follows a restored or new \
-     cluster, so an empty cluster removes all files. After a loss of the permission, the files stay and the exit code is 1."
+     cluster, or another prefix, as soon as that has a key. Until then, the files stay, and --once exits with 3. After a loss of the permission, the files stay and the exit code is 1."
 )]
 pub(crate) struct MirrorArgs {
     /// Key prefix, which is no part of the file names.
@@ -62,6 +66,9 @@ pub(crate) struct MirrorArgs {
     /// Permissions of the files, in octal. Users who can read the files can also enter the directories.
     #[arg(long, value_name = "MODE", default_value = "600", value_parser = mode)]
     mode: u32,
+    /// Confirm an empty prefix, which selects all keys.
+    #[arg(long)]
+    yes: bool,
     /// Command to run after each change.
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
@@ -77,6 +84,7 @@ fn mode(text: &str) -> Result<u32, &'static str> {
 pub(crate) async fn run(session: &Session, args: &MirrorArgs) -> Result<(), CliError> {
     let prefix = bytes(&args.prefix);
     check_prefix(prefix)?;
+    confirm_prefix(prefix, args.yes, "writes all keys to files")?;
     warn_of_wildcard(prefix);
     let mut volume = Volume::open(&args.directory, prefix.len(), args.mode).map_err(|error| unwritable(args, &error))?;
     // A lagging member must not move the files back in time.
@@ -110,22 +118,34 @@ async fn follow(
 ) -> Result<Infallible, CliError> {
     let mut copy = connect(client, Range::prefix(bytes(&args.prefix))).await?;
     let mut outages = pin!(log_outages(copy.interruption()));
-    let mut retry = Retry::default();
+    let (mut retry, mut notice) = (Retry::default(), Notice::default());
     loop {
         let begun = Instant::now();
         // The task of the copy shares this thread, so the revision belongs to the entries.
-        match volume.publish(copy.entries()) {
-            Ok(path) => {
-                retry = Retry::default();
-                if versions.borrow().as_ref().is_none_or(|(sent, _)| *sent != path) {
-                    versions.send_replace(Some((path, copy.revision())));
+        let kvs = copy.entries();
+        let source = xxh3_64_with_seed(bytes(&args.prefix), copy.cluster().unwrap_or_default());
+        // The cause can be a loss of the cluster's data, or an unset variable in the prefix. A reload without the files would stop the program.
+        if kvs.is_empty() && volume.has_files_of_other(source) {
+            if args.once {
+                return Err(CliError::NotMet(OTHER_SOURCE.to_owned()));
+            }
+            notice.report("source", OTHER_SOURCE);
+            retry = Retry::default();
+        } else {
+            notice.resolve("the prefix has keys, the mirror has resumed");
+            match volume.publish(kvs, source) {
+                Ok(path) => {
+                    retry = Retry::default();
+                    if versions.borrow().as_ref().is_none_or(|(sent, _)| *sent != path) {
+                        versions.send_replace(Some((path, copy.revision())));
+                    }
                 }
+                Err(error) if is_full(&error) && !args.once => {
+                    warn(&format!("{}; the update is repeated", unwritable(args, &error)));
+                    retry.fail();
+                }
+                Err(error) => return Err(unwritable(args, &error)),
             }
-            Err(error) if is_full(&error) && !args.once => {
-                warn(&format!("{}; the update is repeated", unwritable(args, &error)));
-                retry.fail();
-            }
-            Err(error) => return Err(unwritable(args, &error)),
         }
         if args.once {
             return std::future::pending().await;

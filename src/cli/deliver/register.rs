@@ -38,7 +38,8 @@ const PERMISSION_DENIED: Option<&str> = Some("permission_denied");
     "Examples:\n  metcd register services/web/1 10.0.0.1:80 --check 'curl -fsS localhost/health' -- ./server\n  \
      metcd register services/db/1 10.0.0.2:5432    # keep it until Ctrl-C\n\n\
      The key returns after a failed check, a deletion, a lost lease or an outage, and none of these stops the program. A rejection, such as \
-     a missing permission, is retried too, but ends the command if the key was never written.\n\n\
+     a missing permission, is retried too, but ends the command if the key was never written. So does a readable key \
+     without a lease.\n\n\
      A new instance takes over the key. The older one writes it again only if it is deleted or has no lease. Instances that share a key \
      need the permission readwrite.\n\n\
      At the end, the key is deleted before the program is stopped. During an outage, metcd waits at most 2 s for that. Ctrl-C at a \
@@ -228,6 +229,13 @@ impl Registration<'_> {
             Ok(Some(kv)) if !is_own(&kv) && kv.lease.is_some() && self.was_written.get() => {
                 notice.report("other", &format!("another instance has {}, waiting for its end", self.name));
                 return self.wait(kv.mod_revision).await;
+            }
+            // The end of the registration would delete it.
+            Ok(Some(kv)) if kv.lease.is_none() && !self.was_written.get() => {
+                let name = &self.name;
+                return Err(ClientError::Invalid(format!(
+                    "{name} is a permanent key: register another key, or delete it first"
+                )));
             }
             Ok(kv) => match write(kv.map_or(Condition::Absent, |kv| Condition::Revision(kv.mod_revision))).await {
                 Err(error) if error.code() == Some("precondition_failed") => return Ok(()),

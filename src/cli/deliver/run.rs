@@ -17,6 +17,7 @@ use super::notice::Notice;
 use super::supervisor::{SIGNALS, Supervisor};
 use super::variables::{self, Variables};
 use crate::cli::CliError;
+use crate::cli::changes::consent::confirm_prefix;
 use crate::cli::client::Session;
 use crate::cli::client::args::{bytes, check_prefix, duration, prefix};
 use crate::cli::io::output::warn;
@@ -49,13 +50,19 @@ pub(crate) struct RunArgs {
     /// Time from the first signal to SIGKILL.
     #[arg(long, value_parser = duration, default_value = "5s", value_name = "TIME")]
     grace: Duration,
+    /// Confirm an empty prefix, which selects all keys.
+    #[arg(long)]
+    yes: bool,
     /// The program and its arguments.
     #[arg(last = true, value_name = "CMD", required = true)]
     command: Vec<OsString>,
 }
 
 pub(crate) async fn run(session: &Session, args: &RunArgs) -> Result<(), CliError> {
-    args.prefixes.iter().map(bytes).try_for_each(check_prefix)?;
+    for prefix in args.prefixes.iter().map(bytes) {
+        check_prefix(prefix)?;
+        confirm_prefix(prefix, args.yes, "passes all keys to the program")?;
+    }
     let mut variables = args.read(&session.client).await??;
     if !args.restart {
         let words = args.words(&variables)?;

@@ -1,8 +1,8 @@
 //! The directory of a mirror, with the layout of a mounted ConfigMap:
 //!
 //! ```text
-//! ..metcd-Xa3f9k/db/host     a version, which never changes
-//! ..data -> ..metcd-Xa3f9k   replaced by one rename
+//! ..metcd-7c1e-Xa3f9k/db/host     a version, which never changes, with a hash of its source: the cluster and the prefix
+//! ..data -> ..metcd-7c1e-Xa3f9k   replaced by one rename
 //! db -> ..data/db
 //! ```
 //!
@@ -114,8 +114,14 @@ impl Volume {
         })
     }
 
+    /// Returns whether there are files, and they come from another source.
+    pub(super) fn has_files_of_other(&self, source: u64) -> bool {
+        let Some(current) = &self.current else { return false };
+        source_of(current) != Some(source) && fs::read_dir(current).is_ok_and(|mut names| names.next().is_some())
+    }
+
     /// Makes the files equal to `kvs`, and returns their version. A version is not removed while a clone of its `Rc` exists.
-    pub(super) fn publish(&mut self, mut kvs: Vec<KeyValue>) -> io::Result<Rc<Path>> {
+    pub(super) fn publish(&mut self, mut kvs: Vec<KeyValue>, source: u64) -> io::Result<Rc<Path>> {
         // If two keys need one name, such as `a` and `a/b`, the older key keeps its file.
         kvs.sort_by_key(|kv| kv.create_revision);
         // A new directory at this path can belong to another mirror.
@@ -123,17 +129,17 @@ impl Volume {
         if (locked.dev(), locked.ino()) != (found.dev(), found.ino()) {
             return Err(io::Error::other("the directory was replaced: start the mirror again"));
         }
-        let updated = without_umask(|| self.update(&kvs));
+        let updated = without_umask(|| self.update(&kvs, source));
         let removed = remove_dangling_links(&self.root, updated.as_ref().map_or(&HashSet::new(), |(_, names)| names));
         let (version, _) = updated?;
         removed.map(|()| version)
     }
 
     /// Returns the current version, and the names in the root.
-    fn update<'a>(&mut self, kvs: &'a [KeyValue]) -> io::Result<(Rc<Path>, HashSet<&'a str>)> {
+    fn update<'a>(&mut self, kvs: &'a [KeyValue], source: u64) -> io::Result<(Rc<Path>, HashSet<&'a str>)> {
         let permissions = Permissions::from_mode(directory_mode(self.mode));
         let staging = tempfile::Builder::new()
-            .prefix(OWN)
+            .prefix(&format!("{OWN}{source:x}-"))
             .permissions(permissions)
             .tempdir_in(&self.root)?;
         let old = self.current.clone();
@@ -170,6 +176,7 @@ impl Volume {
         if let Some(old) = &old
             && draft.written.is_empty()
             && old_mode == Some(new_mode)
+            && source_of(old) == Some(source)
             && count_below(old).ok() == Some(entries)
         {
             return Ok((old.clone(), names));
@@ -221,6 +228,11 @@ impl Volume {
         }
         self.replaced.iter().for_each(|(version, _)| remove(version));
     }
+}
+
+fn source_of(version: &Path) -> Option<u64> {
+    let (source, _) = version.file_name()?.to_str()?.strip_prefix(OWN)?.split_once('-')?;
+    u64::from_str_radix(source, 16).ok()
 }
 
 fn remove(version: &Path) {

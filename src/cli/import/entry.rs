@@ -17,6 +17,8 @@ pub(super) struct Entry {
     /// `None` if etcd omitted the value because it is empty or was not requested.
     pub(super) value: Option<Vec<u8>>,
     pub(super) ttl: Option<Duration>,
+    /// The TTL is a number, as `metcd export` writes it. Users add a text such as `1h`.
+    pub(super) has_numeric_ttl: bool,
     /// The key was attached to a lease in the source.
     pub(super) had_lease: bool,
     /// The key was locked by a Consul session, which it outlives.
@@ -118,7 +120,7 @@ fn metcd(fields: Fields) -> Result<Entry, String> {
             "key" | "key_base64" => (&mut key, "key"),
             "value" | "value_base64" => (&mut entry.value, "value"),
             "ttl" => {
-                entry.ttl = ttl(&value)?;
+                (entry.ttl, entry.has_numeric_ttl) = (ttl(&value)?, value.is_number());
                 continue;
             }
             "lease" => {

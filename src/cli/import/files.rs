@@ -97,13 +97,14 @@ impl FileArgs {
     /// Checks the links in the path of the source.
     ///
     /// A linked file must stay in its directory. A linked directory, such as `current`, is the user's choice, unless a commit can have
-    /// added that link.
+    /// added that link: in a checkout, or below the working directory, because an archive of a commit has no `.git`.
     pub(super) fn check_source(&self, source: &Path) -> Result<(), CliError> {
         // `/dev/stdin` and `/dev/fd/3` are links to open files.
         if self.follow_links || source == Path::new("-") || source.starts_with("/dev/stdin") || source.starts_with("/dev/fd") {
             return Ok(());
         }
         let is_checkout = |path: &Path| path.join(".git").exists();
+        let working = std::env::current_dir().ok().filter(|working| working.parent().is_some());
         // A trailing slash would hide the last link.
         let source = PathBuf::from_iter(Path::new(".").join(source).components());
         for link in source
@@ -114,10 +115,14 @@ impl FileArgs {
             if real.is_file() {
                 check_link(link, &real, &parent)?;
             // git-sync links to a hidden worktree. No commit can contain its `.git`.
-            } else if let Some(checkout) = parent.ancestors().find(|path| is_checkout(path))
-                && !(real.starts_with(checkout) && is_checkout(&real))
+            } else if let Some(checkout) = parent.ancestors().find(|path| is_checkout(path)) {
+                if !(real.starts_with(checkout) && is_checkout(&real)) {
+                    check_link(link, &real, checkout)?;
+                }
+            } else if let Some(working) = working.as_deref().filter(|working| parent.starts_with(working))
+                && real.parent() != Some(&parent.join(".worktrees"))
             {
-                check_link(link, &real, checkout)?;
+                check_link(link, &real, working)?;
             }
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Finds the existing keys that an import would detach from their lease, after which they would never expire.
+//! Finds the existing keys that an import would detach from their lease, after which they would never expire, or would
+//! replace with an expiring copy.
 //!
 //! A batch without such a key costs one read. A key that gets its lease between that read and the write is overwritten. So is a key that
 //! the user cannot read, with a warning: each comparison needs read permission.
@@ -10,28 +11,28 @@ use futures_util::future::try_join_all;
 use metcd_client::{Client, ClientError, Compare, CompareOp, KeyValue, Range, Txn};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::cli::changes::batch::{Batch, Change};
+use crate::cli::changes::batch::{Batch, Change, has_revision};
 use crate::cli::changes::compare::{read_keys, readable_ranges};
 use crate::cli::client::Session;
 use crate::cli::io::output::warn;
 
 const CONCURRENT_READS: usize = 16;
 const UNREADABLE: &str = "warning: leases are not checked for keys without read permission. If such a key has a lease, the import \
-    detaches it, and the key never expires. To skip keys with a lease, import as a user who can read them";
+    detaches it, and the key never expires. An exported TTL lets a permanent key expire. To skip such keys, import as a user who can read them";
 
 /// The state of one pass.
 #[derive(Default)]
 pub(super) struct LiveLeases {
     /// The hashes of the keys that the input itself has given a TTL. A later entry can remove it.
     own: HashSet<u64>,
-    /// The keys of the next batch whose entry has a TTL and a lease, as in an export. Such a copy must not replace a live key.
+    /// The keys of the next batch whose entry has the TTL of an export. Such a copy must not replace an existing key.
     pub(super) copies: HashSet<Bytes>,
     /// The ranges to check, once a read was denied.
     readable: Option<Vec<Range>>,
 }
 
 impl LiveLeases {
-    /// Returns the keys of the batch that have a lease, and would lose it.
+    /// Returns the keys of the batch that would lose their lease, or get the TTL of a copy.
     pub(super) async fn find(&mut self, session: &Session, batch: &Batch<u64>) -> Result<Vec<Vec<u8>>, ClientError> {
         let copies = std::mem::take(&mut self.copies);
         let is_expiring = |change: &Change| matches!(change, Change::Expiring { .. });
@@ -42,10 +43,12 @@ impl LiveLeases {
                 keys.push(&write.key[..]);
             }
         }
-        let leased = match !keys.is_empty() && can_have_a_lease(session, &keys).await? {
+        let found = match !keys.is_empty() && can_be_protected(session, &keys, &copies).await? {
             true => self.read(session, keys).await?,
             false => Vec::new(),
         };
+        let protected = found.into_iter().filter(|kv| kv.lease.is_some() || copies.contains(&kv.key[..]));
+        let leased = Vec::from_iter(protected.map(|kv| kv.key));
         for write in batch.writes() {
             if is_expiring(&write.change) && !leased.iter().any(|key| write.key == *key) {
                 self.own.insert(xxh3_64(&write.key));
@@ -64,18 +67,11 @@ impl LiveLeases {
         self.readable.as_ref().is_none_or(|ranges| ranges.iter().any(contains))
     }
 
-    /// Returns the readable keys that have a lease.
-    async fn read(&mut self, session: &Session, mut keys: Vec<&[u8]>) -> Result<Vec<Vec<u8>>, ClientError> {
+    /// Returns the readable keys that exist.
+    async fn read(&mut self, session: &Session, mut keys: Vec<&[u8]>) -> Result<Vec<KeyValue>, ClientError> {
         match read_keys(session, &keys, None).await {
             Err(error) if error.code() == Some("permission_denied") => {}
-            found => {
-                return Ok(found?
-                    .into_iter()
-                    .flatten()
-                    .filter(|kv| kv.lease.is_some())
-                    .map(|kv| kv.key)
-                    .collect());
-            }
+            found => return Ok(found?.into_iter().flatten().collect()),
         }
         if self.readable.is_none() {
             self.readable = Some(match readable_ranges(session).await {
@@ -86,13 +82,16 @@ impl LiveLeases {
             warn(UNREADABLE);
         }
         keys.retain(|key| self.is_readable(key));
-        with_a_lease(&session.linearizable().client, &keys).await
+        read_each(&session.linearizable().client, &keys).await
     }
 }
 
-async fn can_have_a_lease(session: &Session, keys: &[&[u8]]) -> Result<bool, ClientError> {
+async fn can_be_protected(session: &Session, keys: &[&[u8]], copies: &HashSet<Bytes>) -> Result<bool, ClientError> {
     let client = session.linearizable().client.without_idempotency_keys();
-    let compare = keys.iter().map(|key| Compare::lease(key, CompareOp::Equal, 0));
+    let compare = keys.iter().map(|key| match copies.contains(*key) {
+        true => has_revision(key, 0),
+        false => Compare::lease(key, CompareOp::Equal, 0),
+    });
     match client.transact(&compare.fold(Txn::new(), Txn::when)).await {
         Ok(response) => Ok(!response.succeeded),
         // The transaction can exceed a limit of the member or of a proxy, or include a key that the user cannot read.
@@ -102,13 +101,13 @@ async fn can_have_a_lease(session: &Session, keys: &[&[u8]]) -> Result<bool, Cli
 }
 
 /// For a user who can read only some of the keys.
-async fn with_a_lease(client: &Client, keys: &[&[u8]]) -> Result<Vec<Vec<u8>>, ClientError> {
-    let mut leased = Vec::new();
+async fn read_each(client: &Client, keys: &[&[u8]]) -> Result<Vec<KeyValue>, ClientError> {
+    let mut existing = Vec::new();
     for part in keys.chunks(CONCURRENT_READS) {
         let found = try_join_all(part.iter().map(|key| get_if_readable(client, key))).await?;
-        leased.extend(found.into_iter().flatten().filter(|kv| kv.lease.is_some()).map(|kv| kv.key));
+        existing.extend(found.into_iter().flatten());
     }
-    Ok(leased)
+    Ok(existing)
 }
 
 async fn get_if_readable(client: &Client, key: &[u8]) -> Result<Option<KeyValue>, ClientError> {

@@ -86,7 +86,7 @@ JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequ
 {\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}. If the output of metcd export lacks its last line, {\"end\":true}, it counts as \
 truncated and the exit code is 1.
 
-Existing keys are overwritten. A ttl starts at the import. An entry without a ttl is skipped if it had a lease. It is also \
+Existing keys are overwritten. A ttl starts at the import. With the ttl of an export, only a missing key is written. An entry without a ttl is skipped if it had a lease. It is also \
 skipped, with exit code 1, if its key has a lease in the cluster and you can read that key. Without read permission, the import warns, \
 and detaches the key from its lease.
 
@@ -321,8 +321,8 @@ struct Lost {
     leases: u64,
     /// Keys that have a lease in the cluster.
     live_leases: u64,
-    /// Like `live_leases`, for entries that had a lease too. No permanent value is lost.
-    kept_leases: u64,
+    /// Existing keys whose entry has the TTL of an export. No permanent value is lost.
+    existing: u64,
     sessions: u64,
     flags: u64,
     namespaces: u64,
@@ -344,7 +344,7 @@ impl Lost {
         let parts = [
             ("leases", self.leases),
             ("live_leases", self.live_leases),
-            ("kept_leases", self.kept_leases),
+            ("existing", self.existing),
             ("sessions", self.sessions),
             ("flags", self.flags),
             ("namespaces", self.namespaces),
@@ -361,8 +361,8 @@ impl Lost {
                     "not imported: {count} keys had a lease, and would never expire without it. To keep such a key, add a field such as \
                      \"ttl\":\"1h\" to its line in an export of metcd, or write it with `metcd put`"
                 ),
-                "kept_leases" => format!(
-                    "not imported: {count} keys with a TTL are attached to a live lease. To replace such a key, remove the field `lease` \
+                "existing" => format!(
+                    "not imported: {count} keys with an exported TTL already exist. To replace such a key, remove the field `lease` \
                      from its entry"
                 ),
                 _ => format!("{what} are not imported, affected keys: {count}"),
@@ -373,7 +373,7 @@ impl Lost {
 
     /// Returns the end of the summary line.
     fn skipped(&self) -> String {
-        match self.leases + self.live_leases + self.kept_leases {
+        match self.leases + self.live_leases + self.existing {
             0 => String::new(),
             count => format!(", {count} skipped"),
         }
@@ -662,7 +662,7 @@ impl<'a> Import<'a> {
             expected_revision: None,
             origin: number,
         };
-        let copy = (entry.had_lease && !matches!(self.sink, Sink::Check(_))).then(|| write.key.clone());
+        let copy = (entry.had_lease && entry.has_numeric_ttl && !matches!(self.sink, Sink::Check(_))).then(|| write.key.clone());
         if let Some(full) = self.batch.push(write) {
             self.write(full).await?;
         }
@@ -723,7 +723,7 @@ impl<'a> Import<'a> {
             })
     }
 
-    /// Removes the writes that would detach an existing key from its lease.
+    /// Removes the writes that would detach an existing key from its lease, or let it expire with an exported TTL.
     async fn skip_leased(&mut self, batch: &mut Batch<u64>) -> Result<(), CliError> {
         for key in self.live_leases.find(self.session, batch).await? {
             let is_copy = batch
@@ -731,7 +731,7 @@ impl<'a> Import<'a> {
                 .iter()
                 .any(|write| write.key == key && matches!(write.change, Change::Expiring { .. }));
             batch.retain(|write| write.key != key);
-            self.lost.kept_leases += u64::from(is_copy);
+            self.lost.existing += u64::from(is_copy);
             self.lost.live_leases += u64::from(!is_copy);
             if self.args.dry_run {
                 Effect::Skip.print(self.session, &key)?;

@@ -118,9 +118,9 @@ impl Initial {
     }
 }
 
-/// The revision of another cluster can be lower.
+/// The revision of another cluster can be lower. A list skips a revision that is too large for a watch.
 fn is_gap(error: &ClientError) -> bool {
-    matches!(error.code(), Some("compacted" | "future_revision"))
+    matches!(error.code(), Some("compacted" | "future_revision" | "quota_exceeded"))
 }
 
 /// Includes the value, because another cluster can have another value at the same revision.

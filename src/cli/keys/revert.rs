@@ -15,7 +15,7 @@ use crate::cli::changes::compare::{Difference, read_keys, readable_ranges};
 use crate::cli::changes::guard::{self, Attempt, keys_between};
 use crate::cli::changes::show::{Effect, Keys, Report};
 use crate::cli::changes::space::Space;
-use crate::cli::changes::undo::{self, Deadline, common_prefix, typable};
+use crate::cli::changes::undo::Deadline;
 use crate::cli::client::Session;
 use crate::cli::io::output::warn;
 
@@ -120,12 +120,6 @@ fn is_equal(one: &Option<KeyValue>, other: &Option<KeyValue>) -> bool {
 
 /// A small transaction can delete more than any transaction can write, and its printed undo must work.
 async fn write_batches(session: &Session, writes: Vec<Write<Effect>>, report: &mut Report) -> Result<(), CliError> {
-    let prefix = writes
-        .iter()
-        .map(|write| &write.key[..])
-        .reduce(common_prefix)
-        .unwrap_or_default()
-        .to_vec();
     let (mut last, mut space) = (Batch::default(), Space::read(session).await);
     let mut batches = Vec::from_iter(writes.into_iter().filter_map(|write| last.push(write)));
     batches.push(last);
@@ -133,11 +127,13 @@ async fn write_batches(session: &Session, writes: Vec<Write<Effect>>, report: &m
     if let Some(shortage) = space.shortage(session).await {
         return Err(shortage.into());
     }
-    warn("note: this revert exceeds one transaction, so clients see a mixture. Its undo also reverts later writes of other clients");
-    // A restore of all keys would undo far more than this revert.
-    if !typable(&prefix).is_empty() {
-        report.revert = Some(undo::restore(session, typable(&prefix), session.revision().await?));
-    }
+    // The common prefix of the keys can be `/`, so only the user can choose the scope of a restore.
+    warn(&format!(
+        "note: this revert exceeds one transaction, so clients see a mixture. To undo it, and later writes of other clients, run \
+         `metcd{} restore --revision {} --delete-new --prefix PREFIX` for its prefixes",
+        session.flags,
+        session.revision().await?
+    ));
     // The comparisons make a retry safe.
     let writer = BatchWriter::new(session.client.clone().without_idempotency_keys());
     for batch in &batches {

@@ -34,7 +34,8 @@ use crate::cli::io::process::Running;
      METCD_EVENT=change.\n\n\
      Only with --initial, a failed run is repeated, after a pause that grows from 0.5 s to 30 s. After three failures in a row, later events \
      no longer wait, and each replaces the failed event of its key. With --count, the watch exits instead.\n\n\
-     A watch resumes on any endpoint, after an outage of any length. It fails if it loses its permission, or if the missed events were compacted."
+     A watch resumes on any endpoint, after an outage of any length. It fails if it loses its permission, if the missed events were \
+     compacted, or if one revision exceeds the memory of a member."
 )]
 pub(crate) struct WatchArgs {
     /// The key.

@@ -45,7 +45,7 @@ const SCRIPTS: &[(&str, &str)] = &[
         r#"mkdir source; echo "$V" > "source/$K"; each $c source --prefix "$K/" --dry-run; m $c "$K"x --prefix a/"#,
     ),
     ("revert", r#"each $c 2 --dry-run"#),
-    ("mirror", r#"m $c --prefix '' --directory mirrored --once"#),
+    ("mirror", r#"m $c --prefix '' --yes --directory mirrored --once"#),
     ("txn", r#"each $c '{"then":[{"get":{"prefix":"v"}}]}'; m $c "{\"$N\":1}""#),
     ("lease show", r#"each $c $lease"#),
     ("export", r#"m $c; m $c --file "$K""#),

@@ -1,11 +1,14 @@
 //! A mirror whose cluster fails, changes, or rejects it.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
 
 use metcd_harness::free_ports;
 
 use super::{Host, deploy};
 use crate::support::{Server, metcd, run, until};
+use serde_json::json;
 
 #[test]
 fn a_mirror_waits_for_the_cluster_and_handles_a_compaction_a_restore_and_a_new_cluster() {
@@ -46,7 +49,8 @@ fn a_mirror_waits_for_the_cluster_and_handles_a_compaction_a_restore_and_a_new_c
 
     server.kill();
     let mut server = start("empty");
-    host.reaches(&[]);
+    host.logs("the files stay");
+    host.reaches(&[("a", "1"), ("b", "1")]);
     deploy(&server, [("d", "1")]);
     host.reaches(&[("d", "1")]);
 
@@ -58,6 +62,51 @@ fn a_mirror_waits_for_the_cluster_and_handles_a_compaction_a_restore_and_a_new_c
     server.ok(&["put", "other", ""]);
     mirror.signal("CONT");
     host.reaches(&[("c", "1")]);
+}
+
+#[test]
+fn only_their_own_cluster_and_prefix_remove_all_files() {
+    let (first, second, host) = (Server::start(), Server::start(), Host::new());
+    deploy(&first, [("a", "1")]);
+    host.once(&first, &[]).reports(0, &[]);
+    let done = host.once(&second, &["--", "touch", "ran"]);
+    assert!(done.code == 3 && done.stderr.contains("the files stay"), "{}", done.stderr);
+    let unset = ["mirror", "--prefix=/", "--directory=live", "--once"];
+    run(first.command().args(unset).current_dir(host.path("")), b"").reports(3, &["the files stay"]);
+    host.reaches(&[("a", "1")]);
+    assert!(!host.path("ran").exists());
+
+    // Equal keys make it the cluster of the files.
+    deploy(&second, [("a", "1")]);
+    host.once(&second, &[]).reports(0, &[]);
+    second.ok(&["del", "app/a"]);
+    host.once(&second, &[]).reports(0, &[]);
+    host.reaches(&[]);
+    host.once(&first, &[]).reports(0, &[]);
+    host.reaches(&[("a", "1")]);
+    fs::remove_dir_all(host.path("live")).unwrap();
+    host.once(&second, &[]).reports(0, &[]);
+    host.reaches(&[]);
+}
+
+#[test]
+fn a_running_mirror_follows_the_deletions_of_a_new_cluster_with_equal_keys() {
+    let (host, [client, peer]) = (Host::new(), free_ports());
+    let start = |name: &str| Server::start_at(client, peer, &["--data-dir", host.path(name).to_str().unwrap()]);
+    let mut server = start("first");
+    deploy(&server, [("a", "1")]);
+    let mirror = host.start(&server, &[]);
+    host.reaches(&[("a", "1")]);
+    let version = || fs::read_link(host.path("live/..data")).unwrap();
+    let first = version();
+    mirror.pause();
+    server.kill();
+    let server = start("second");
+    deploy(&server, [("a", "1")]);
+    mirror.signal("CONT");
+    until("the files belong to the second cluster", || version() != first);
+    server.ok(&["del", "app/a"]);
+    host.reaches(&[]);
 }
 
 #[test]
@@ -134,4 +183,40 @@ fn an_idle_mirror_sends_no_request() {
     until("the replaced version is removed", || host.hidden() == 2);
     assert!(!before.is_empty());
     assert_eq!(reads(), before);
+}
+
+/// Runs a member whose watches end with `quota_exceeded`. Each list has a newer value of `app/a`, up to 3.
+fn member_without_memory() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        let mut revision = 1;
+        for mut client in listener.incoming().flatten() {
+            let lines = BufReader::new(&client).lines().map_while(Result::ok);
+            let body = if String::from_iter(lines.take_while(|line| !line.is_empty())).contains("/v1/watch") {
+                let error = json!({"type": "error", "code": "quota_exceeded", "detail": "no memory"});
+                format!("{}\n{error}\n", json!({"type": "open", "revision": revision}))
+            } else {
+                revision = 3.min(revision + 1);
+                let kv =
+                    json!({"key": "app/a", "value": revision.to_string(), "create_revision": 2, "mod_revision": revision, "version": 1});
+                json!({"revision": revision, "kvs": [kv], "count": 1, "more": false, "next": null}).to_string()
+            };
+            let _ = write!(
+                client,
+                "HTTP/1.1 200 OK\r\nmetcd-member: 1\r\nmetcd-cluster: 1\r\nconnection: close\r\n\r\n{body}"
+            );
+        }
+    });
+    url
+}
+
+#[test]
+fn a_revision_above_the_memory_fails_a_watch_and_is_skipped_by_a_mirror() {
+    let (host, mut command) = (Host::new(), metcd());
+    command.env("METCD_ENDPOINTS", member_without_memory());
+    let _mirror = host.spawn(&mut host.mirror(command, &[]));
+    host.reaches(&[("a", "3")]);
+    let watch = ["watch", "--prefix=app/", "--endpoints", &member_without_memory()];
+    run(metcd().args(watch), b"").reports(1, &["quota_exceeded"]);
 }

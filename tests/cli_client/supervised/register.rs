@@ -126,6 +126,19 @@ fn the_key_returns_after_changes_of_other_clients() {
 }
 
 #[test]
+fn a_permanent_key_is_not_taken_over() {
+    let server = Server::start();
+    server.ok(&["put", "app/up", "setting"]);
+    let before = stored(&server);
+    server.fails_with(2, &["register", "app/up", "a", "--", "sleep", "3600"], "is a permanent key");
+    assert_eq!((stored(&server), server.ok(&["lease", "list"])), (before, String::new()));
+    server.ok(&["del", "app/up"]);
+    let service = registered(server.command(), "a", &[]);
+    has_value(&server, "a");
+    ends_by_request(service);
+}
+
+#[test]
 fn the_key_returns_after_an_outage_also_at_the_start() {
     let mut member = Member::start();
     member.server.kill();

@@ -212,6 +212,27 @@ fn a_link_out_of_the_source_or_to_a_hidden_name_needs_a_flag_in_each_mode() {
 }
 
 #[test]
+fn an_archive_of_a_commit_has_the_rules_of_a_checkout() {
+    let (server, outside) = (Server::start(), directory([("a", "secret")]));
+    let archive = directory([(".hidden/a", "secret"), ("fine/a", "1"), (".worktrees/1/a", "1")]);
+    let links = [
+        ("out", name(&outside)),
+        ("dot", ".hidden"),
+        ("same", "fine"),
+        ("current", ".worktrees/1"),
+    ];
+    link(&archive, &links);
+    for source in ["out", "dot", &format!("{}/out", name(&archive))] {
+        sync_in(&server, &archive, &format!("{source} --dry-run")).reports(1, &["--follow-links"]);
+    }
+    for source in ["same", "current"] {
+        sync_in(&server, &archive, &format!("{source} --dry-run")).reports(0, &[]);
+    }
+    // A link outside of the working directory is the user's choice.
+    sync_in(&server, &outside, &format!("{}/out --dry-run", name(&archive))).reports(0, &[]);
+}
+
+#[test]
 fn a_config_map_is_complete_before_its_visible_links_are_updated() {
     let (server, dir) = (
         Server::start(),

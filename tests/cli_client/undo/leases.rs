@@ -40,14 +40,45 @@ fn an_import_skips_and_counts_keys_with_a_lease_unless_they_get_a_ttl() {
         }
     }
     let done = server.metcd_with(&["import"], export.replace(r#""lease""#, r#""ttl":"1h","lease""#).as_bytes());
-    assert_eq!(
-        (done.code, done.text().as_str()),
-        (0, "imported 2 keys, 1 skipped\n"),
-        "{}",
-        done.stderr
-    );
-    assert_eq!(server.json(&["get", "live"]), live);
+    assert_eq!((done.code, done.text().as_str()), (0, "imported 3 keys\n"), "{}", done.stderr);
+    assert_ne!(server.json(&["get", "live"])["lease"], live["lease"]);
     assert!(server.json(&["get", "ended"])["lease"].is_string());
+}
+
+#[test]
+fn an_exported_ttl_lets_no_permanent_key_expire() {
+    for limit in ["max_txn_ops=128", "max_txn_ops=1"] {
+        let server = Server::start_with(&[&format!("--set=limits.{limit}")]);
+        prepare(&server, &["put flag trial --ttl=1h", "put marker 1 --ttl=1h"]);
+        let export = server.ok(&["export"]);
+        prepare(&server, &["put flag permanent", "del marker"]);
+        let permanent = server.json(&["get", "flag"]);
+        let done = server.metcd_with(&["import"], export.as_bytes());
+        done.reports(0, &["1 keys with an exported TTL already exist"]);
+        assert_eq!(done.text(), "imported 1 keys, 1 skipped\n");
+        assert_eq!(server.json(&["get", "flag"]), permanent);
+    }
+}
+
+#[test]
+fn an_export_reads_an_inaccessible_shared_lease_once() {
+    let server = Server::start();
+    let lease = server.ok(&["lease", "grant", "1h"]);
+    for key in ["app/a", "app/b", "app/c", "other"] {
+        server.ok(&["put", key, "1", "--lease", lease.trim()]);
+    }
+    let (tokens, port) = (enable_auth(&server), port_of(&server));
+    let (sender, reads) = std::sync::mpsc::channel();
+    let endpoint = proxy(move |head| {
+        if head.contains("/leases/") {
+            sender.send(()).unwrap();
+        }
+        Some(port)
+    });
+    let export = ["export", "--prefix=app/", &endpoint];
+    let done = succeeds(server.command().env("METCD_TOKEN", &tokens.alice).args(export));
+    assert!(done.text().contains("app/c") && !done.text().contains("ttl"), "{}", done.text());
+    assert_eq!(reads.try_iter().count(), 1);
 }
 
 #[test]

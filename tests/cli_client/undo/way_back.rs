@@ -99,8 +99,17 @@ fn the_undo_of_a_sync_restores_large_deletions_and_can_be_undone() {
         let done = succeeds(&mut as_printed(&command, "/".as_ref()));
         assert!(values(&server) == before, "{command}");
         if undo == "revert" {
-            done.reports(0, &["clients see a mixture"]);
-            follow(&done.text());
+            let deployed = command.split(' ').nth(2).unwrap();
+            done.reports(
+                0,
+                &[
+                    "clients see a mixture",
+                    &format!("restore --revision {deployed} --delete-new --prefix PREFIX"),
+                ],
+            );
+            // A restore of the common prefix would delete the later keys of other clients.
+            assert_lacks(&done.text(), &["--delete-new"]);
+            line(&server, &format!("restore --prefix=app/ --revision={deployed} --delete-new")).reports(0, &[]);
             assert_eq!(values(&server), "app/k000=v ");
         }
     }

@@ -157,7 +157,8 @@ class AsyncClient(BaseClient):
         """Yields an iterator over the changes of a key, or with `prefix` of all keys that start with it.
 
         The events start at `from_revision`, by default with the start of the block. `prev` adds the previous versions.
-        The watch resumes after outages without gaps or duplicates. It raises `Compacted` if the missed events are no longer stored.
+        The watch resumes after outages without gaps or duplicates. It raises `Compacted` if the missed events are no longer stored,
+        and an `Error` with the code `quota_exceeded` if one revision exceeds the memory of a member.
         """
 
         @asynccontextmanager

@@ -14,8 +14,8 @@ from ._threads import native_lock
 from ._transport import Transport, log
 from ._unused import NeedsBlock
 
-# `future_revision` means that the endpoints now belong to a new cluster.
-_HISTORY_ERRORS = ("compacted", "future_revision")
+# `future_revision` means that the endpoints now belong to a new cluster, and `quota_exceeded` that a revision is too large for a watch.
+_HISTORY_ERRORS = ("compacted", "future_revision", "quota_exceeded")
 # The longest pauses between two loads, in seconds. A rejection usually lasts until an administrator acts.
 _MAX_PAUSE = 1
 _MAX_PAUSE_REJECTED = 4

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Self
 
-from ._errors import Closed, Compacted, Error
+from ._errors import Closed, Compacted, Error, from_problem
 from ._model import Json
 from ._transport import NETWORK_ERRORS, Request, Response, Transport, log
 
@@ -52,6 +52,7 @@ class Stream:
         self._guard: asyncio.Task[None] | None = None
         self._lines: deque[bytes] = deque()
         self._partial_line = bytearray()
+        self._failure: Error | None = None
 
     @property
     def connected(self) -> bool:
@@ -80,6 +81,9 @@ class Stream:
     async def next(self) -> Json:
         """Returns the next message. The member repeats a permanent error, such as `compacted`, in response to the reconnect."""
         while (message := self.next_received()) is None:
+            if failure := self._failure:
+                self._failure = None
+                raise failure
             if self._response is None:
                 await asyncio.sleep(RECONNECT_PAUSE)
                 await persist(self._transport, self.connect, self._description)
@@ -94,6 +98,9 @@ class Stream:
         message: Json = json.loads(self._lines.popleft().decode())
         if "error" not in message and message.get("type") != "error":
             return message
+        # Each reconnect would succeed, and fail at the same revision.
+        if message.get("code") == "quota_exceeded":
+            self._failure = from_problem(message, 507)
         if self._response:
             self._response.member.fail()
         self.disconnect()

@@ -31,7 +31,7 @@ fn growth_during(body: &[u8], send: impl Fn(&Server, &[u8]) -> String) -> (usize
     send(&server, b"?");
     let before = server.peak_bytes();
     let response = send(&server, body);
-    (server.peak_bytes() - before, response)
+    (server.peak_growth(before), response)
 }
 
 fn over_grpc(method: &'static str) -> impl Fn(&Server, &[u8]) -> String {
@@ -216,7 +216,7 @@ fn long_lists_are_rejected_with_little_memory_at_the_default_limit() {
     for elements in [10_001, 30_000, BODY_BYTES / 4] {
         assert_eq!(grpc(&server, &nested(b"").repeat(elements)), INVALID_ARGUMENT);
     }
-    let growth = server.peak_bytes() - before;
+    let growth = server.peak_growth(before);
     assert!(growth < 16 * BODY_BYTES, "{} MiB", growth >> 20);
 }
 
@@ -269,7 +269,7 @@ fn growth_with(waiters: usize, name: &str, path: &str, body: &str) -> usize {
     let observe = |_| server.begin("GET", &format!("/v1/elections/{name}?observe=true"), &[], b"");
     let mut observers = Vec::from_iter((0..waiters).map(observe));
     observers.iter_mut().for_each(|observer| assert_eq!(observer.head().status, 200));
-    server.peak_bytes() - before
+    server.peak_growth(before)
 }
 
 #[test]

@@ -154,6 +154,11 @@ impl Server {
         peak as usize
     }
 
+    /// The kernel updates the peak lazily, so it can decrease when pages are reclaimed.
+    pub fn peak_growth(&self, before: usize) -> usize {
+        self.peak_bytes().saturating_sub(before)
+    }
+
     pub fn data_dir(&self) -> std::path::PathBuf {
         self.data.path().join("d")
     }

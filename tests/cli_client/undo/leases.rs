@@ -68,7 +68,7 @@ fn an_export_reads_an_inaccessible_shared_lease_once() {
         server.ok(&["put", key, "1", "--lease", lease.trim()]);
     }
     let (tokens, port) = (enable_auth(&server), port_of(&server));
-    let (sender, reads) = std::sync::mpsc::channel();
+    let (sender, reads) = std::sync::mpsc::sync_channel(100);
     let endpoint = proxy(move |head| {
         if head.contains("/leases/") {
             sender.send(()).unwrap();

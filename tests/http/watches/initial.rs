@@ -231,6 +231,6 @@ fn readers_that_stop_hold_chunks_instead_of_the_state() {
         lines
     };
     let _stopped = Vec::from_iter((0..20).map(stop));
-    let growth = server.peak_bytes() - before;
+    let growth = server.peak_growth(before);
     assert!(growth < 20 * 24_000_000 / 8, "{} MiB", growth >> 20);
 }

@@ -206,7 +206,7 @@ fn filled(keys: usize) -> (Server, Vec<Vec<u8>>) {
 /// Stops all watches in their first revision, and then reads some of them.
 fn assert_shared(server: &Server, before: usize, mut clients: Vec<Client>, values: &[Vec<u8>], name: &str) {
     clients.iter_mut().for_each(Client::await_events);
-    let growth = server.peak_bytes() - before;
+    let growth = server.peak_growth(before);
     assert!(growth < clients.len() * REVISION_BYTES / 3, "{name}: {} MiB", growth >> 20);
     for client in clients.iter_mut().step_by(20) {
         assert!(client.values() == values, "{name}");

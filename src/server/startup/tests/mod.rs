@@ -59,6 +59,12 @@ fn three_members_and_a_foreign_cluster() {
     use Directory::*;
     let running = scenarios::with_foreign_cluster(&[[Existing; 3], [Existing, Existing, Learner]]);
     explore_all("foreign and existing cluster", &running, 1);
+}
+
+#[test]
+#[ignore = "release: searches 300,000 states"]
+fn three_members_and_a_new_foreign_cluster() {
+    use Directory::*;
     // A fault would take several minutes here.
     let starting = scenarios::with_foreign_cluster(&[[Empty; 3], [Restored; 3], [Etcd; 3]]);
     explore_all("foreign and new cluster", &starting, 0);

@@ -158,7 +158,7 @@ fn open_store(
 ) -> Result<(Arc<dyn MemberStore>, State), RecoveryError> {
     suspect::discard_corrupted_store(data_dir, wal, check)?;
     if let Purpose::Serve { .. } = purpose {
-        store::migrate(config.store.backend, &data_dir.store_dir(), check)?;
+        store::migrate(config.store.backend, &data_dir.store_dir(), config.limits.min_free_disk, check)?;
     }
     let open = || store::open_unchecked(config.store.backend, &data_dir.store_dir());
     let store = match open() {

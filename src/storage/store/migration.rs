@@ -20,7 +20,9 @@ use crate::progress::{Check, Progress};
 const STEP_BYTES: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
 /// Migrates the store in `dir`, which must not be open, unless it has the current format. An error of `check` ends the start.
-pub fn migrate(backend: StoreBackend, dir: &Path, check: Check<'_>) -> Result<(), StoreError> {
+///
+/// The copy leaves the configured `min_free` bytes of disk space. RocksDB's store can grow, and must still accept writes afterwards.
+pub fn migrate(backend: StoreBackend, dir: &Path, min_free: Option<u64>, check: Check<'_>) -> Result<(), StoreError> {
     // Each release that opens the store removes a directory with such a name.
     let next = dir.join(format!("{}-migration", backend.name()));
     if !files::read(dir, backend.name())?.is_some_and(|marker| marker.needs_migration) {
@@ -31,7 +33,7 @@ pub fn migrate(backend: StoreBackend, dir: &Path, check: Check<'_>) -> Result<()
         // A copy that exceeds the memory or the patience of a supervisor must not prevent each start.
         Err(StoreError::Engine("the previous start exited during the copy".into()))
     } else {
-        copy(backend, dir, &next, &mut || check().inspect_err(|_| is_stopped = true))
+        copy(backend, dir, &next, min_free, &mut || check().inspect_err(|_| is_stopped = true))
     };
     match copied {
         Ok(()) => files::adopt(&next, dir)?,
@@ -50,7 +52,7 @@ pub fn migrate(backend: StoreBackend, dir: &Path, check: Check<'_>) -> Result<()
     remove_tree(&next)
 }
 
-fn copy(backend: StoreBackend, dir: &Path, next: &Path, check: Check<'_>) -> Result<(), StoreError> {
+fn copy(backend: StoreBackend, dir: &Path, next: &Path, min_free: Option<u64>, check: Check<'_>) -> Result<(), StoreError> {
     let old = open_unchecked(backend, dir)?;
     // The start must first prove that this store is complete.
     if let Some(loss) = old.suspected_loss() {
@@ -72,7 +74,7 @@ fn copy(backend: StoreBackend, dir: &Path, next: &Path, check: Check<'_>) -> Res
         let space = check()
             .and_then(|()| disk::space(dir))
             .map_err(|error| io_error("copying", dir, error))?;
-        if space.free < space.min_free(None) {
+        if space.free < space.min_free(min_free) {
             return Err(io_error("copying", dir, rustix::io::Errno::NOSPC.into()));
         }
         new.write(batch)

@@ -51,22 +51,30 @@ fn after_steps(mut steps: u32, fail: fn() -> io::Result<()>) -> impl FnMut() -> 
 #[test]
 fn store_is_copied_once() {
     with_each_old_store(|backend, dir, content| {
-        migrate(backend, dir, &mut || Ok(())).unwrap();
-        migrate(backend, dir, &mut || panic!("a second copy")).unwrap();
+        migrate(backend, dir, None, &mut || Ok(())).unwrap();
+        migrate(backend, dir, None, &mut || panic!("a second copy")).unwrap();
         assert!(read(backend, dir) == (content, false));
         assert!(!dir.join(format!("{}-1", backend.name())).exists() && !has_copy(backend, dir));
     });
 }
 
 #[test]
+fn copy_leaves_the_configured_disk_space() {
+    with_each_old_store(|backend, dir, content| {
+        migrate(backend, dir, Some(u64::MAX), &mut || Ok(())).unwrap();
+        assert!(read(backend, dir) == (content, true) && !has_copy(backend, dir));
+    });
+}
+
+#[test]
 fn stop_ends_the_start_and_keeps_the_old_store() {
     with_each_old_store(|backend, dir, content| {
-        migrate(backend, dir, &mut after_steps(40, || Err(io::ErrorKind::Interrupted.into()))).unwrap_err();
+        migrate(backend, dir, None, &mut after_steps(40, || Err(io::ErrorKind::Interrupted.into()))).unwrap_err();
         let copy = dir.join(format!("{}-migration", backend.name()));
         assert_eq!(std::fs::read_dir(copy).unwrap().count(), 0);
         // A supervisor would stop a second copy too.
         for is_old in [true, false] {
-            migrate(backend, dir, &mut || Ok(())).unwrap();
+            migrate(backend, dir, None, &mut || Ok(())).unwrap();
             assert!(read(backend, dir) == (content.clone(), is_old) && !has_copy(backend, dir));
         }
     });
@@ -76,11 +84,11 @@ fn stop_ends_the_start_and_keeps_the_old_store() {
 fn copy_that_has_crashed_is_repeated_by_the_second_start() {
     with_each_old_store(|backend, dir, content| {
         let crashed = catch_unwind(AssertUnwindSafe(|| {
-            migrate(backend, dir, &mut after_steps(40, || panic!("a crash")))
+            migrate(backend, dir, None, &mut after_steps(40, || panic!("a crash")))
         }));
         assert!(crashed.is_err());
         for is_old in [true, false] {
-            migrate(backend, dir, &mut || Ok(())).unwrap();
+            migrate(backend, dir, None, &mut || Ok(())).unwrap();
             assert!(read(backend, dir) == (content.clone(), is_old));
         }
     });
@@ -90,7 +98,7 @@ fn copy_that_has_crashed_is_repeated_by_the_second_start() {
 fn crashed_store_gets_the_current_format() {
     with_each_old_store(|backend, dir, content| {
         drop(open(backend, dir).unwrap());
-        migrate(backend, dir, &mut || Ok(())).unwrap();
+        migrate(backend, dir, None, &mut || Ok(())).unwrap();
         let kept = if backend == StoreBackend::Sled {
             vec![Vec::new(); TABLES.len()]
         } else {

@@ -100,7 +100,7 @@ fn close_unescaped(dir: &Path, is_corrupted: bool) -> Vec<Vec<u8>> {
 }
 
 fn migrate_and_open(dir: &Path) -> SledStore {
-    migrate(StoreBackend::Sled, dir, &mut || Ok(())).unwrap();
+    migrate(StoreBackend::Sled, dir, None, &mut || Ok(())).unwrap();
     open(dir)
 }
 

@@ -94,6 +94,20 @@ export const origins = {
     await expect(page, 'ended', '200 missing_header');
   },
 
+  /** The copy is listed again if a revision is too large for its watch, which would fail again. */
+  async largeRevision({ page, alone }) {
+    const member = await alone();
+    await page.goto(`${member.url}/ui/`);
+    const { headers } = await put(member, 'flags/a', '1');
+    await page.route(`**/v1/watch?prefix=flags*&from_revision=${Number(headers.get('Metcd-Revision')) + 1}`, async route => {
+      await put(member, 'flags/a', '2');
+      const body = `${JSON.stringify({ type: 'error', code: 'quota_exceeded', detail: 'injected' })}\n`;
+      await route.fulfill({ contentType: 'application/x-ndjson', headers: { 'Metcd-Revision': '1', 'Metcd-Cluster': headers.get('Metcd-Cluster') }, body });
+    });
+    await startFollowing(page, member.url, 'flags/', {});
+    await expect(page, 'copy', { 'flags/a': '2' });
+  },
+
   /** The copy stays complete across pages of the list, a crash, a compaction and a quorum loss. */
   async follow({ page, ownCluster, site }) {
     const origin = await site({});

@@ -164,7 +164,7 @@ async fn remaining_ttls(
     is_latest: bool,
 ) -> Result<Vec<Option<f64>>, ClientError> {
     let ids: BTreeSet<u64> = kvs.iter().filter_map(lease_of_data).filter(|id| !shared.contains(id)).collect();
-    let expiries = try_join_all(ids.iter().map(|id| expiry(&session.client, *id))).await?;
+    let expiries = try_join_all(ids.iter().map(|id| expiry(&session.client, *id, None))).await?;
     let mut leases: BTreeMap<u64, Expiry> = ids.into_iter().zip(expiries).collect();
     // A lease also seems to have ended if the user cannot read one of its keys.
     let mut seen = HashSet::new();
@@ -194,15 +194,15 @@ async fn current_ttl(session: &Session, kv: &KeyValue, revision: u64, is_latest:
         revision: None,
         min_revision: Some(revision),
     };
-    let quorum = session.linearizable();
-    for attempt in 1..=TRIES {
-        // A load balancer can send each read of the lease to the lagging member.
-        let client = if attempt < TRIES { &session.client } else { &quorum.client };
-        let current = client.get_with(&kv.key, &options).await?.as_ref().and_then(lease_of_data);
-        let Some(id) = current.filter(|id| is_latest || kv.lease == Some(*id)) else {
+    for _ in 0..TRIES {
+        let Some(current) = session.client.get_with(&kv.key, &options).await? else {
             break;
         };
-        match expiry(client, id).await? {
+        let Some(id) = lease_of_data(&current).filter(|id| is_latest || kv.lease == Some(*id)) else {
+            break;
+        };
+        // A load balancer can send each read of the lease to the lagging member.
+        match expiry(&session.client, id, Some(current.mod_revision)).await? {
             Expiry::In(ttl) => return Ok(Some(ttl)),
             Expiry::Shared => break,
             Expiry::Ended => {}
@@ -215,8 +215,8 @@ fn lease_of_data(kv: &KeyValue) -> Option<u64> {
     kv.lease.filter(|lease| lock_of_entry(&kv.key, *lease, kv.version).is_none())
 }
 
-async fn expiry(client: &Client, id: u64) -> Result<Expiry, ClientError> {
-    let lease = match client.lease(&id.to_string()).await {
+async fn expiry(client: &Client, id: u64, min_revision: Option<u64>) -> Result<Expiry, ClientError> {
+    let lease = match client.lease_since(&id.to_string(), min_revision).await {
         Err(ClientError::Refused(problem)) if problem.status == 404 => return Ok(Expiry::Ended),
         // The lease has too many keys for a response, or the request is not permitted.
         Err(ClientError::Refused(problem)) if matches!(problem.status, 400 | 403 | 413 | 422 | 507) => return Ok(Expiry::Shared),

@@ -48,7 +48,15 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Can fail with `lease_not_found`.
     pub async fn lease(&self, id: &str) -> Result<LeaseDetail, ClientError> {
-        self.fetch(&self.reading(lease_target(id, ""))).await
+        self.lease_since(id, None).await
+    }
+
+    /// Like [`Self::lease`], from a member that has reached `min_revision`.
+    #[doc(hidden)]
+    pub async fn lease_since(&self, id: &str, min_revision: Option<u64>) -> Result<LeaseDetail, ClientError> {
+        let mut target = lease_target(id, "");
+        target.set_number("min_revision", min_revision);
+        self.fetch(&self.reading(target)).await
     }
 
     /// Renews a lease.

@@ -35,7 +35,7 @@ pub(in crate::cli) struct FileArgs {
     /// Keep all bytes of each file in a directory, also the ending of a single line.
     #[arg(long)]
     pub(super) exact: bool,
-    /// Also follow links that lead out of the source, or to a hidden name.
+    /// Also follow links that lead out of the source, or to a hidden name. With --dry-run or --patch, a link of an untrusted commit then prints any file.
     #[arg(long)]
     follow_links: bool,
 }

@@ -1,8 +1,8 @@
 //! Finds the existing keys that an import would detach from their lease, after which they would never expire, or would
 //! replace with an expiring copy.
 //!
-//! A batch without such a key costs one read. A key that gets its lease between that read and the write is overwritten. So is a key that
-//! the user cannot read, with a warning: each comparison needs read permission.
+//! A batch without such a key costs one read. A key that gets its lease between that read and the write is overwritten. Each comparison
+//! needs read permission, so a key that the user cannot read counts as a permanent one, with a warning.
 
 use std::collections::HashSet;
 
@@ -18,7 +18,7 @@ use crate::cli::io::output::warn;
 
 const CONCURRENT_READS: usize = 16;
 const UNREADABLE: &str = "warning: leases are not checked for keys without read permission. If such a key has a lease, the import \
-    detaches it, and the key never expires. An exported TTL lets a permanent key expire. To skip such keys, import as a user who can read them";
+    detaches it, and the key never expires. To skip such keys, import as a user who can read them";
 
 /// The state of one pass.
 #[derive(Default)]
@@ -36,17 +36,20 @@ impl LiveLeases {
     pub(super) async fn find(&mut self, session: &Session, batch: &Batch<u64>) -> Result<Vec<Vec<u8>>, ClientError> {
         let copies = std::mem::take(&mut self.copies);
         let is_expiring = |change: &Change| matches!(change, Change::Expiring { .. });
-        let mut keys = Vec::new();
+        let (mut keys, mut found) = (Vec::new(), Vec::new());
         for write in batch.writes() {
             let can_replace = (is_expiring(&write.change) && !copies.contains(&write.key)) || self.own.contains(&xxh3_64(&write.key));
-            if !can_replace && write.check_key().is_ok() && self.is_readable(&write.key) {
-                keys.push(&write.key[..]);
+            if can_replace || write.check_key().is_err() {
+                continue;
+            }
+            match self.is_readable(&write.key) {
+                true => keys.push(&write.key[..]),
+                false => found.push(unreadable(&write.key)),
             }
         }
-        let found = match !keys.is_empty() && can_be_protected(session, &keys, &copies).await? {
-            true => self.read(session, keys).await?,
-            false => Vec::new(),
-        };
+        if !keys.is_empty() && can_be_protected(session, &keys, &copies).await? {
+            found.extend(self.read(session, keys).await?);
+        }
         let protected = found.into_iter().filter(|kv| kv.lease.is_some() || copies.contains(&kv.key[..]));
         let leased = Vec::from_iter(protected.map(|kv| kv.key));
         for write in batch.writes() {
@@ -67,8 +70,8 @@ impl LiveLeases {
         self.readable.as_ref().is_none_or(|ranges| ranges.iter().any(contains))
     }
 
-    /// Returns the readable keys that exist.
-    async fn read(&mut self, session: &Session, mut keys: Vec<&[u8]>) -> Result<Vec<KeyValue>, ClientError> {
+    /// Returns the keys that can exist.
+    async fn read(&mut self, session: &Session, keys: Vec<&[u8]>) -> Result<Vec<KeyValue>, ClientError> {
         match read_keys(session, &keys, None).await {
             Err(error) if error.code() == Some("permission_denied") => {}
             found => return Ok(found?.into_iter().flatten().collect()),
@@ -81,8 +84,17 @@ impl LiveLeases {
             });
             warn(UNREADABLE);
         }
-        keys.retain(|key| self.is_readable(key));
-        read_each(&session.linearizable().client, &keys).await
+        let (keys, denied): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| self.is_readable(key));
+        let mut found = read_each(&session.linearizable().client, &keys).await?;
+        found.extend(denied.into_iter().map(unreadable));
+        Ok(found)
+    }
+}
+
+fn unreadable(key: &[u8]) -> KeyValue {
+    KeyValue {
+        key: key.to_vec(),
+        ..KeyValue::default()
     }
 }
 
@@ -112,7 +124,7 @@ async fn read_each(client: &Client, keys: &[&[u8]]) -> Result<Vec<KeyValue>, Cli
 
 async fn get_if_readable(client: &Client, key: &[u8]) -> Result<Option<KeyValue>, ClientError> {
     match client.get(key).await {
-        Err(error) if error.code() == Some("permission_denied") => Ok(None),
+        Err(error) if error.code() == Some("permission_denied") => Ok(Some(unreadable(key))),
         found => found,
     }
 }

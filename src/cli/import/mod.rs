@@ -88,7 +88,7 @@ truncated and the exit code is 1.
 
 Existing keys are overwritten. A ttl starts at the import. With the ttl of an export, only a missing key is written. An entry without a ttl is skipped if it had a lease. It is also \
 skipped, with exit code 1, if its key has a lease in the cluster and you can read that key. Without read permission, the import warns, \
-and detaches the key from its lease.
+detaches the key from its lease, and skips each entry with the ttl of an export.
 
 The formats env, properties, json-map and csv hold settings. If they repeat a key, only its last value is written, and a warning names \
 the key. YAML, TOML and other nested files are not converted to keys. Store such a file as one value: metcd put KEY - <FILE
@@ -362,8 +362,8 @@ impl Lost {
                      \"ttl\":\"1h\" to its line in an export of metcd, or write it with `metcd put`"
                 ),
                 "existing" => format!(
-                    "not imported: {count} keys with an exported TTL already exist. To replace such a key, remove the field `lease` \
-                     from its entry"
+                    "not imported: {count} keys with an exported TTL already exist, or cannot be read. To replace such a key, remove \
+                     the field `lease` from its entry"
                 ),
                 _ => format!("{what} are not imported, affected keys: {count}"),
             })

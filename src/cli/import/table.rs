@@ -218,7 +218,7 @@ fn entries(header: Option<&Row>, rows: &[Row]) -> Result<Vec<(u64, Entry)>, Inpu
         if row.filled().any(is_unused) {
             if named.is_none() || (is_unused(value_column + 1) && !has_heading(value_column + 1) && row.has_text(value_column + 1)) {
                 return Err(invalid(
-                    "a further cell can belong to the value: put the value in double quotes, or name each column, as in `key,value,note`",
+                    "a further cell can belong to the value: put the value in double quotes, or name each column, using `key` and `value`, as in `key,value,note`",
                 ));
             }
             with_extra.push(row.line);

@@ -31,9 +31,9 @@ use crate::cli::io::process::Running;
      last revision in METCD_REVISION. A revision and the keys of --initial are never split, also not by --count. After 64 MiB of events, \
      further revisions wait for the next run.\n\n\
      With --initial --batch, the first run has METCD_EVENT=state and one put for each existing key, even if there is none. Other runs have \
-     METCD_EVENT=change.\n\n\
+     METCD_EVENT=change. Deletions before the end of that first run follow in the second, which can have the same METCD_REVISION.\n\n\
      Only with --initial, a failed run is repeated, after a pause that grows from 0.5 s to 30 s. After three failures in a row, later events \
-     no longer wait, and each replaces the failed event of its key. With --count, the watch exits instead.\n\n\
+     no longer wait, and each replaces the failed event of its key. With --count, the event is skipped instead, and a failed batch ends the watch.\n\n\
      A watch resumes on any endpoint, after an outage of any length. It fails if it loses its permission, if the missed events were \
      compacted, or if one revision exceeds the memory of a member."
 )]

@@ -39,11 +39,12 @@ fn a_corrected_value_replaces_a_rejected_one_in_a_batch() {
     let _watch = watch(&server, &host, &["--batch", "--initial"]);
     host.logs("for revision 2");
     server.ok(&["del", "app/b"]);
-    host.has("runs", "state put a=1\n");
+    // The failed run can have stored `b`.
+    host.has("runs", "state put a=1\nchange delete b=\n");
     deploy(&server, [("a", "bad"), ("b", "2")]);
     host.logs("for revision 4");
     server.ok(&["del", "app/a"]);
-    host.has("runs", "state put a=1\nchange put b=2,delete a=\n");
+    host.has("runs", "state put a=1\nchange delete b=\nchange put b=2,delete a=\n");
 }
 
 #[test]
@@ -77,6 +78,8 @@ fn a_rejected_event_blocks_neither_other_keys_nor_its_correction() {
     let (server, host) = (Server::start(), Host::new());
     deploy(&server, [("a", "bad"), ("b", "1")]);
     assert_eq!(watch(&server, &host, &["--initial", "--count=2"]).end().code(), Some(1));
+    assert_eq!(host.read("runs"), "put b=1\n");
+    std::fs::remove_file(host.path("runs")).unwrap();
     let _watch = watch(&server, &host, &["--initial"]);
     host.has("runs", "put b=1\n");
     // The rejected event is still repeated.

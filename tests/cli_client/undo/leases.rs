@@ -61,6 +61,51 @@ fn an_exported_ttl_lets_no_permanent_key_expire() {
 }
 
 #[test]
+fn an_exported_ttl_lets_no_unreadable_key_expire() {
+    let server = Server::start_with(&["--set=limits.max_txn_ops=1"]);
+    prepare(&server, &["put inbox/a trial --ttl=1h", "put inbox/b trial --ttl=1h"]);
+    let export = server.ok(&["export"]);
+    prepare(&server, &["put inbox/a permanent", "put inbox/b permanent"]);
+    let grants = ["role add inbox", "role grant inbox write --prefix inbox/"];
+    prepare(&server, &[grants[0], grants[1], "user add anonymous --role inbox"]);
+    let tokens = enable_auth(&server);
+    let as_root = |line: &str| succeeds(server.command().env("METCD_TOKEN", &tokens.root).args(line.split(' '))).text();
+    as_root("role grant app write --prefix inbox/");
+    let permanent = as_root("export");
+    // Only `alice` can list her permissions.
+    for token in [Some(&tokens.alice), None] {
+        let mut import = server.command();
+        import.envs(token.map(|token| ("METCD_TOKEN", token))).arg("import");
+        let done = run(&mut import, export.as_bytes());
+        assert_eq!(
+            (done.code, done.text().as_str()),
+            (0, "imported 0 keys, 2 skipped\n"),
+            "{}",
+            done.stderr
+        );
+        assert_eq!(as_root("export"), permanent);
+    }
+}
+
+#[test]
+fn a_serializable_export_of_an_inaccessible_lease_needs_no_quorum() {
+    let server = Server::start();
+    let lease = server.ok(&["lease", "grant", "1h"]);
+    for key in ["app/worker", "other/worker"] {
+        server.ok(&["put", key, "1", "--lease", lease.trim()]);
+    }
+    let (tokens, port) = (enable_auth(&server), port_of(&server));
+    let endpoint = proxy(move |head| head.contains("consistency=serializable").then_some(port));
+    let export = ["export", "--prefix=app/", "--serializable", &endpoint];
+    let done = succeeds(server.command().env("METCD_TOKEN", &tokens.alice).args(export));
+    assert!(
+        done.text().contains("app/worker") && !done.text().contains("ttl"),
+        "{}",
+        done.text()
+    );
+}
+
+#[test]
 fn an_export_reads_an_inaccessible_shared_lease_once() {
     let server = Server::start();
     let lease = server.ok(&["lease", "grant", "1h"]);

@@ -180,6 +180,7 @@ class AsyncClient(BaseClient):
     def register(self, key: str | bytes, value: str | bytes, *, ttl: float = 10) -> AsyncRegistration:
         """Keeps a key during the block, and for at most `ttl` seconds after a crash.
 
+        Like a put with a lease, it replaces an existing key, which then ends with the block.
         The key is written again after an outage or a deletion. Workers can share it, and then need the permission `readwrite`.
         """
         return AsyncRegistration(self._transport, to_key(key), partial(self.put, key, value), ttl)._remind("register")

@@ -60,7 +60,7 @@ fn show_each(backups: &[ClusterBackup], format: Format) -> Result<(), CliError> 
             } else {
                 error.to_string()
             };
-            output::warn(&format!("metcd: in {url}: {problem}"));
+            output::warn(&format!("in {url}: {problem}"));
             result = Err(CliError::Reported(1));
         }
     }
@@ -126,7 +126,7 @@ impl History<'_> {
                 self.destination.url()
             ))),
             (false, _) => {
-                corrupted.iter().for_each(|problem| output::warn(&format!("metcd: {problem}")));
+                corrupted.iter().for_each(|problem| output::warn(problem));
                 Err(CliError::Reported(1))
             }
         }

@@ -63,11 +63,11 @@ impl Batch {
     }
 }
 
-/// Keeps the last event of each key. A state has no deletions.
-fn keep_newest(lines: &mut Vec<Line>, is_state: bool) {
+/// Keeps the last event of each key.
+fn keep_newest(lines: &mut Vec<Line>) {
     let mut seen = HashSet::new();
     lines.reverse();
-    lines.retain(|line| seen.insert(line.key.clone()) && !(is_state && line.kind == EventKind::Delete));
+    lines.retain(|line| seen.insert(line.key.clone()));
     lines.reverse();
 }
 
@@ -105,13 +105,16 @@ pub(super) async fn run(args: &WatchArgs, changes: Changes, mut stop: impl Futur
         }
         // A rejected value must not fail each later run, and the input must not grow with each failure.
         if is_state || retry.as_ref().is_some_and(Retry::is_persistent) {
-            keep_newest(&mut input, is_state);
+            keep_newest(&mut input);
         }
         let started = spawn(&args.command, |child| {
             child.env("METCD_EVENT", if is_state { "state" } else { "change" });
             child.env("METCD_REVISION", batch.revision.to_string()).stdin(Stdio::piped());
         });
-        let started = started.map(|running| running.feed(Vec::from_iter(input.iter().map(|line| &line.json[..])).concat()));
+        // A state has no deletions. They follow it, because a failed run can have stored their keys.
+        let is_deferred = move |line: &Line| is_state && line.kind == EventKind::Delete;
+        let lines = input.iter().filter(|line| !is_deferred(line));
+        let started = started.map(|running| running.feed(Vec::from_iter(lines.map(|line| &line.json[..])).concat()));
         let mut ended = pin!(succeeds(args.check_start(started, done)?, batch.revision, &mut stop));
         // The watch continues during the run, so that a slow command does not fall behind a compaction.
         let is_success = loop {
@@ -121,7 +124,8 @@ pub(super) async fn run(args: &WatchArgs, changes: Changes, mut stop: impl Futur
             }
         };
         if is_success || !args.initial {
-            (input, retry, is_state) = (Vec::new(), None, false);
+            batch.lines.splice(..0, std::mem::take(&mut input).into_iter().filter(is_deferred));
+            (retry, is_state) = (None, false);
             done += 1;
             failed += u64::from(!is_success);
             continue;

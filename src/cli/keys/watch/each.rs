@@ -36,17 +36,18 @@ pub(super) async fn run(args: &WatchArgs, changes: Changes, mut stop: impl Futur
         waiting.retain(|(_, older)| older.kv.key != event.kv.key);
         let started = args.check_start(start(&args.command, revision, &event), done)?;
         let is_success = succeeds(started, revision, &mut stop).await?;
-        if is_success || !args.initial {
+        if !is_success {
+            retry.fail();
+        }
+        // A watch with `--count` must end, so it gives up a rejected event.
+        if is_success || !args.initial || (args.count.is_some() && retry.is_persistent()) {
             done += 1;
             failed += u64::from(!is_success);
         } else {
             waiting.push_back((revision, event));
-            retry.fail();
         }
         if waiting.is_empty() {
             retry = Retry::default();
-        } else if args.count.is_some() && retry.is_persistent() {
-            return verdict(1, done + 1, "changes");
         }
     }
 }

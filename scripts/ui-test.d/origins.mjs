@@ -98,7 +98,10 @@ export const origins = {
   async largeRevision({ page, alone }) {
     const member = await alone();
     await page.goto(`${member.url}/ui/`);
-    const { headers } = await put(member, 'flags/a', '1');
+    await put(member, 'flags/a', '1');
+    const { headers } = await fetch(`${member.url}/v1/kv?prefix=flags/`);
+    // With another ID, the copy would be listed again for that reason.
+    assert.ok(headers.has('Metcd-Cluster'));
     await page.route(`**/v1/watch?prefix=flags*&from_revision=${Number(headers.get('Metcd-Revision')) + 1}`, async route => {
       await put(member, 'flags/a', '2');
       const body = `${JSON.stringify({ type: 'error', code: 'quota_exceeded', detail: 'injected' })}\n`;
